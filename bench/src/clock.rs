@@ -36,7 +36,10 @@ pub(crate) fn seconds_to_ns(seconds: f64) -> u64 {
 }
 
 /// Converts nanoseconds to seconds.
-#[expect(clippy::cast_precision_loss, reason = "figures need no more than 15 digits")]
+#[expect(
+    clippy::cast_precision_loss,
+    reason = "figures need no more than 15 digits"
+)]
 pub(crate) fn ns_to_seconds(nanos: u64) -> f64 {
     nanos as f64 / 1e9
 }

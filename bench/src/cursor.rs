@@ -8,7 +8,10 @@ pub(crate) struct Cursor<'a> {
 
 impl<'a> Cursor<'a> {
     pub(crate) fn new(bytes: &'a [u8]) -> Self {
-        Cursor { rest: bytes, len: bytes.len() }
+        Cursor {
+            rest: bytes,
+            len: bytes.len(),
+        }
     }
 
     /// The number of bytes read so far.
@@ -42,7 +45,8 @@ impl<'a> Cursor<'a> {
 
     /// Reads the length of an array or of bytes. Null counts as empty.
     pub(crate) fn length(&mut self) -> Option<usize> {
-        self.int32().map(|count| usize::try_from(count).unwrap_or(0))
+        self.int32()
+            .map(|count| usize::try_from(count).unwrap_or(0))
     }
 
     /// Reads a text in the format of non-flexible versions. Null counts as empty.

@@ -162,7 +162,9 @@ impl Floor {
 
     /// Syncs the requests of this iteration locally and on all followers, and only then sends their responses. Does nothing without followers, where responses are sent at once.
     fn replicate_and_respond(&mut self, served: &[Ready]) -> io::Result<()> {
-        let Some(replicator) = &mut self.replicator else { return Ok(()) };
+        let Some(replicator) = &mut self.replicator else {
+            return Ok(());
+        };
         replicator.commit()?;
         for &Ready { token, .. } in served {
             let connection = self.connections.get_mut(&token);
@@ -204,8 +206,15 @@ impl Floor {
     }
 
     /// Reads from a ready connection, and handles its complete requests. Returns false if the connection must be closed.
-    fn handle_event(&mut self, Ready { token, readable, .. }: Ready) -> bool {
-        let Some(connection) = self.connections.get_mut(&token) else { return true };
+    fn handle_event(
+        &mut self,
+        Ready {
+            token, readable, ..
+        }: Ready,
+    ) -> bool {
+        let Some(connection) = self.connections.get_mut(&token) else {
+            return true;
+        };
         // Read nothing more while a fetch is parked or the socket has no room for responses.
         if readable && connection.parked.is_none() && !connection.is_write_blocked {
             match connection.input.fill(&connection.stream) {
@@ -272,15 +281,20 @@ impl Floor {
         let now = clock::now_ns();
         let mut failed_tokens = Vec::new();
         for token in std::mem::take(&mut self.parked) {
-            let Some(connection) = self.connections.get_mut(&token) else { continue };
-            let Some(fetch) = connection.parked.take() else { continue };
+            let Some(connection) = self.connections.get_mut(&token) else {
+                continue;
+            };
+            let Some(fetch) = connection.parked.take() else {
+                continue;
+            };
             if !self.store.can_complete(&fetch, now) {
                 connection.parked = Some(fetch);
                 self.parked.push(token);
                 continue;
             }
 
-            self.store.write_fetch_response(&fetch, &mut connection.output);
+            self.store
+                .write_fetch_response(&fetch, &mut connection.output);
             if !Self::handle_requests(
                 token,
                 connection,
@@ -306,7 +320,11 @@ impl Connection {
         let is_socket_full = self.output.flush(&self.stream)?;
         if is_socket_full != self.is_write_blocked {
             self.is_write_blocked = is_socket_full;
-            let interest = if is_socket_full { Interest::ReadWrite } else { Interest::Read };
+            let interest = if is_socket_full {
+                Interest::ReadWrite
+            } else {
+                Interest::Read
+            };
             poller.set_interest(&self.stream, token, interest)?;
         }
         Ok(())

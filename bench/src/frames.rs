@@ -36,15 +36,19 @@ pub(crate) struct Frame {
 impl Frame {
     /// Creates a frame with a single part.
     pub(crate) fn from_bytes(bytes: &[u8]) -> Frame {
-        Frame { front: Rc::from(bytes), tail: None }
+        Frame {
+            front: Rc::from(bytes),
+            tail: None,
+        }
     }
 
     /// Creates a frame that shares `tail` with other frames if it ends with the same bytes.
     fn with_shared_tail(bytes: &[u8], tail: &Rc<[u8]>) -> Frame {
         match bytes.strip_suffix(&**tail) {
-            Some(front) if front.len() >= HEAD_LEN => {
-                Frame { front: Rc::from(front), tail: Some(Rc::clone(tail)) }
-            }
+            Some(front) if front.len() >= HEAD_LEN => Frame {
+                front: Rc::from(front),
+                tail: Some(Rc::clone(tail)),
+            },
             Some(_) | None => Frame::from_bytes(bytes),
         }
     }
@@ -95,7 +99,9 @@ pub(crate) fn build_batch(shape: BatchShape, seed: u64) -> Result<Bytes, BenchEr
         }
         builder.push(now, None, Some(&value), &[]);
     }
-    builder.build().map_err(|error| BenchError::Workload(format!("the batch: {error}")))
+    builder
+        .build()
+        .map_err(|error| BenchError::Workload(format!("the batch: {error}")))
 }
 
 /// Builds a Produce request with the same batch for each partition. `shared_batch` has the bytes of `batch`. The frame refers to it for its last batch, so that many frames need little cache.
@@ -122,7 +128,10 @@ pub(crate) fn build_produce_frame(
             ..TopicProduceData::default()
         }],
     };
-    Ok(Frame::with_shared_tail(&encode(&request, PRODUCE_VERSION, 0)?, shared_batch))
+    Ok(Frame::with_shared_tail(
+        &encode(&request, PRODUCE_VERSION, 0)?,
+        shared_batch,
+    ))
 }
 
 /// A fetch request whose offsets are set before each send.
@@ -173,14 +182,19 @@ impl FetchFrame {
         let bytes = encode(&request, FETCH_VERSION, 0)?.to_vec();
         // The partitions are followed by the forgotten topics (none) and the rack (empty).
         let trailer_len = 4 + 2;
-        let partitions_start =
-            bytes.len().checked_sub(trailer_len + partitions.len() * FETCH_PARTITION_LEN);
+        let partitions_start = bytes
+            .len()
+            .checked_sub(trailer_len + partitions.len() * FETCH_PARTITION_LEN);
         // The offset follows the partition's index and leader epoch.
-        let first_offset_position =
-            partitions_start.map(|partitions_start| partitions_start + 8).ok_or_else(|| {
+        let first_offset_position = partitions_start
+            .map(|partitions_start| partitions_start + 8)
+            .ok_or_else(|| {
                 BenchError::Protocol("a fetch request is shorter than its partitions".to_owned())
             })?;
-        Ok(FetchFrame { bytes, first_offset_position })
+        Ok(FetchFrame {
+            bytes,
+            first_offset_position,
+        })
     }
 
     /// Sets the offset of the partition at `index` in the list.
@@ -204,19 +218,37 @@ mod tests {
 
     #[test]
     fn batch_is_valid_and_has_the_requested_size() {
-        let shape = BatchShape { records: 16, value_bytes: 1000 };
+        let shape = BatchShape {
+            records: 16,
+            value_bytes: 1000,
+        };
         let bytes = build_batch(shape, 7).unwrap();
         let found = records::Batch::parse(&bytes).unwrap();
         found.check_crc().unwrap();
         assert_eq!(found.header.record_count, 16);
-        assert!(bytes.len() > 16_000 && bytes.len() < 16_500, "{} bytes", bytes.len());
+        assert!(
+            bytes.len() > 16_000 && bytes.len() < 16_500,
+            "{} bytes",
+            bytes.len()
+        );
         let packed = records::codec::compress(Codec::Zstd, None, &bytes).unwrap();
-        assert!(packed.len() < bytes.len() * 7 / 10, "compresses to {}", packed.len());
+        assert!(
+            packed.len() < bytes.len() * 7 / 10,
+            "compresses to {}",
+            packed.len()
+        );
     }
 
     #[test]
     fn frames_share_the_batch_they_end_in() {
-        let bytes = build_batch(BatchShape { records: 2, value_bytes: 100 }, 7).unwrap();
+        let bytes = build_batch(
+            BatchShape {
+                records: 2,
+                value_bytes: 100,
+            },
+            7,
+        )
+        .unwrap();
         let shared = Rc::from(&bytes[..]);
         let one = build_produce_frame("bench", 1, &[7], &bytes, &shared).unwrap();
         let other = build_produce_frame("bench", 1, &[8, 9], &bytes, &shared).unwrap();
@@ -227,16 +259,22 @@ mod tests {
             let mut whole = Bytes::from([&front[4..], tail].concat());
             frame::decode_request_header(&mut whole).unwrap();
             let read = ProduceRequest::decode_exact(whole, PRODUCE_VERSION).unwrap();
-            let found: Vec<i32> =
-                read.topic_data[0].partition_data.iter().map(|data| data.index).collect();
+            let found: Vec<i32> = read.topic_data[0]
+                .partition_data
+                .iter()
+                .map(|data| data.index)
+                .collect();
             assert_eq!(found, partitions);
         }
     }
 
     #[test]
     fn set_offset_changes_the_decoded_offsets() {
-        let limits =
-            FetchLimits { max_wait_ms: 500, max_bytes: 1 << 20, partition_max_bytes: 65_536 };
+        let limits = FetchLimits {
+            max_wait_ms: 500,
+            max_bytes: 1 << 20,
+            partition_max_bytes: 65_536,
+        };
         let mut fetch = FetchFrame::new("bench", &[3, 1, 8], limits).unwrap();
         fetch.set_offset(0, 111);
         fetch.set_offset(2, i64::MAX);

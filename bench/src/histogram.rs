@@ -38,7 +38,13 @@ struct SerializedHistogram {
 
 impl Default for Histogram {
     fn default() -> Self {
-        Histogram { counts: vec![0; BUCKETS], count: 0, sum: 0, min: u64::MAX, max: 0 }
+        Histogram {
+            counts: vec![0; BUCKETS],
+            count: 0,
+            sum: 0,
+            min: u64::MAX,
+            max: 0,
+        }
     }
 }
 
@@ -91,7 +97,11 @@ impl Histogram {
     #[must_use]
     #[expect(clippy::cast_precision_loss, reason = "a mean need not be exact")]
     pub fn mean(&self) -> f64 {
-        if self.count == 0 { 0.0 } else { self.sum as f64 / self.count as f64 }
+        if self.count == 0 {
+            0.0
+        } else {
+            self.sum as f64 / self.count as f64
+        }
     }
 
     /// The value that `fraction` (0 to 1) of the recorded values do not exceed, rounded up to the end of its bucket. 0 if there are none.
@@ -197,12 +207,18 @@ mod tests {
         while value < VALUE_MAX {
             let greatest = bucket_upper_bound(bucket_of(value));
             assert!(greatest >= value, "{value} in a bucket up to {greatest}");
-            assert!(greatest - value <= value / 64, "{value} in a bucket up to {greatest}");
+            assert!(
+                greatest - value <= value / 64,
+                "{value} in a bucket up to {greatest}"
+            );
             assert!(bucket_of(value) >= last, "buckets rise at {value}");
             last = bucket_of(value);
             value += 1 + value / 100;
         }
-        assert!(bucket_of(u64::MAX) < BUCKETS, "the largest value has a bucket");
+        assert!(
+            bucket_of(u64::MAX) < BUCKETS,
+            "the largest value has a bucket"
+        );
     }
 
     #[test]
@@ -220,11 +236,17 @@ mod tests {
             histogram.record(micros * 1000);
         }
 
-        for (share, expected) in
-            [(0.5, 500_000), (0.99, 990_000), (0.999, 999_000), (1.0, 1_000_000)]
-        {
+        for (share, expected) in [
+            (0.5, 500_000),
+            (0.99, 990_000),
+            (0.999, 999_000),
+            (1.0, 1_000_000),
+        ] {
             let found = histogram.quantile(share);
-            assert!(found >= expected && found - expected <= expected / 64, "{share}: {found}");
+            assert!(
+                found >= expected && found - expected <= expected / 64,
+                "{share}: {found}"
+            );
         }
         assert_eq!((histogram.min(), histogram.max()), (1000, 1_000_000));
     }
@@ -232,7 +254,15 @@ mod tests {
     #[test]
     fn empty_histogram_returns_zeros() {
         let empty = Histogram::default();
-        assert_eq!((empty.count(), empty.min(), empty.max(), empty.quantile(0.99)), (0, 0, 0, 0));
+        assert_eq!(
+            (
+                empty.count(),
+                empty.min(),
+                empty.max(),
+                empty.quantile(0.99)
+            ),
+            (0, 0, 0, 0)
+        );
     }
 
     #[test]

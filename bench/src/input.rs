@@ -29,7 +29,11 @@ pub(crate) enum ReadOutcome {
 
 impl ReceiveBuffer {
     pub(crate) fn new(capacity: usize) -> Self {
-        ReceiveBuffer { buffer: vec![0; capacity], start: 0, end: 0 }
+        ReceiveBuffer {
+            buffer: vec![0; capacity],
+            start: 0,
+            end: 0,
+        }
     }
 
     /// Reads once from a non-blocking socket, as much as fits into the buffer. A short read means that the socket is drained.
@@ -56,7 +60,9 @@ impl ReceiveBuffer {
     /// Returns the position of the next complete frame, without its length, and removes it from the
     /// pending bytes.
     pub(crate) fn next_frame(&mut self) -> io::Result<Option<Range<usize>>> {
-        let Some(frame_len) = self.frame_len()? else { return Ok(None) };
+        let Some(frame_len) = self.frame_len()? else {
+            return Ok(None);
+        };
         if self.end - self.start < frame_len {
             return Ok(None);
         }
@@ -85,7 +91,9 @@ impl ReceiveBuffer {
     /// The length of the frame that begins at `start`, including its length field.
     fn frame_len(&self) -> io::Result<Option<usize>> {
         let pending = self.buffer.get(self.start..self.end).unwrap_or_default();
-        let Some(len) = pending.first_chunk() else { return Ok(None) };
+        let Some(len) = pending.first_chunk() else {
+            return Ok(None);
+        };
         match usize::try_from(i32::from_be_bytes(*len)) {
             Ok(len) if len <= FRAME_LEN_MAX => Ok(Some(len + LEN_SIZE)),
             _ => Err(io::Error::other("invalid frame length")),
@@ -138,8 +146,10 @@ mod tests {
 
     #[test]
     fn frames_are_assembled_from_any_reads() {
-        let frames: Vec<Vec<u8>> =
-            [0_usize, 1, 5, 64, 63, 200, 3].iter().map(|len| vec![7; *len]).collect();
+        let frames: Vec<Vec<u8>> = [0_usize, 1, 5, 64, 63, 200, 3]
+            .iter()
+            .map(|len| vec![7; *len])
+            .collect();
         let mut bytes = Vec::new();
         for frame in &frames {
             bytes.extend_from_slice(&i32::try_from(frame.len()).unwrap().to_be_bytes());
@@ -148,7 +158,10 @@ mod tests {
 
         for step in [1, 2, 3, 7, 64, 1000] {
             let mut input = ReceiveBuffer::new(64);
-            let mut drip = Drip { bytes: &bytes, step };
+            let mut drip = Drip {
+                bytes: &bytes,
+                step,
+            };
             let mut found = Vec::new();
             while !drip.bytes.is_empty() {
                 input.fill(&mut drip).unwrap();

@@ -33,8 +33,10 @@ impl BlockingClient {
         topic: &str,
         partitions: u32,
     ) -> Result<Vec<Placement>, BenchError> {
-        let requested_topic =
-            MetadataRequestTopic { name: Some(topic.into()), ..MetadataRequestTopic::default() };
+        let requested_topic = MetadataRequestTopic {
+            name: Some(topic.into()),
+            ..MetadataRequestTopic::default()
+        };
         let request = MetadataRequest {
             topics: Some(vec![requested_topic]),
             allow_auto_topic_creation: false,
@@ -56,7 +58,10 @@ impl BlockingClient {
             for partition in &topic_metadata.partitions {
                 if let Some(leader) = addresses.get(&partition.leader_id) {
                     let in_sync = partition.isr_nodes.len();
-                    let placement = Placement { leader: *leader, in_sync };
+                    let placement = Placement {
+                        leader: *leader,
+                        in_sync,
+                    };
                     placements.insert(partition.partition_index, placement);
                 }
             }
@@ -109,14 +114,26 @@ impl Leaders {
         let placements = BlockingClient::connect(address)?.placements(topic, partitions)?;
         let mut partitions_by_leader: BTreeMap<SocketAddr, Vec<u32>> = BTreeMap::new();
         for (partition, placement) in (0..partitions).zip(placements) {
-            partitions_by_leader.entry(placement.leader).or_default().push(partition);
+            partitions_by_leader
+                .entry(placement.leader)
+                .or_default()
+                .push(partition);
         }
         let node = |(address, partitions)| {
-            Ok(Node { address, control: BlockingClient::connect(address)?, partitions })
+            Ok(Node {
+                address,
+                control: BlockingClient::connect(address)?,
+                partitions,
+            })
         };
-        let nodes =
-            partitions_by_leader.into_iter().map(node).collect::<Result<_, BenchError>>()?;
-        Ok(Leaders { topic: topic.to_owned(), nodes })
+        let nodes = partitions_by_leader
+            .into_iter()
+            .map(node)
+            .collect::<Result<_, BenchError>>()?;
+        Ok(Leaders {
+            topic: topic.to_owned(),
+            nodes,
+        })
     }
 
     /// The number of nodes that lead a partition.
@@ -126,7 +143,12 @@ impl Leaders {
 
     /// The leader's address for each of `connections`, assigned round-robin.
     pub(crate) fn addresses(&self, connections: usize) -> Vec<SocketAddr> {
-        self.nodes.iter().map(|node| node.address).cycle().take(connections).collect()
+        self.nodes
+            .iter()
+            .map(|node| node.address)
+            .cycle()
+            .take(connections)
+            .collect()
     }
 
     /// The partitions of the leader that [`Leaders::addresses`] gives to connection number `connection` of `connections`, and its index among that leader's connections.
@@ -161,7 +183,9 @@ impl Leaders {
     fn offsets(&mut self, timestamp: i64) -> Result<Vec<i64>, BenchError> {
         let mut offset_by_partition = BTreeMap::new();
         for node in &mut self.nodes {
-            let offsets = node.control.list_offsets(&self.topic, &node.partitions, timestamp)?;
+            let offsets = node
+                .control
+                .list_offsets(&self.topic, &node.partitions, timestamp)?;
             offset_by_partition.extend(node.partitions.iter().copied().zip(offsets));
         }
         Ok(offset_by_partition.into_values().collect())
@@ -172,7 +196,9 @@ impl Leaders {
         let leads = |node: &&mut Node| node.partitions.binary_search(&partition).is_ok();
         match self.nodes.iter_mut().find(leads) {
             Some(node) => node.control.read_back(&self.topic, partition, offset),
-            None => Err(BenchError::Protocol(format!("partition {partition} has no leader"))),
+            None => Err(BenchError::Protocol(format!(
+                "partition {partition} has no leader"
+            ))),
         }
     }
 }

@@ -48,9 +48,16 @@ fn main() -> anyhow::Result<()> {
             let outcome = walser_bench::run(&serde_json::from_str(&workload)?, address)?;
             serde_json::to_writer(std::io::stdout(), &outcome)?;
         }
-        Command::Floor { port, dir, follower } => {
-            let options =
-                FloorOptions { address: address(port), dir, file_bytes_max: FILE_BYTES_MAX };
+        Command::Floor {
+            port,
+            dir,
+            follower,
+        } => {
+            let options = FloorOptions {
+                address: address(port),
+                dir,
+                file_bytes_max: FILE_BYTES_MAX,
+            };
             let floor = Floor::bind(&options)?;
             match follower.is_empty() {
                 true => floor.run()?,

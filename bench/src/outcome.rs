@@ -154,7 +154,10 @@ impl From<&[Histogram]> for Latency {
     }
 }
 
-#[expect(clippy::cast_precision_loss, reason = "nanoseconds of a run are far below 2^52")]
+#[expect(
+    clippy::cast_precision_loss,
+    reason = "nanoseconds of a run are far below 2^52"
+)]
 fn micros(nanos: u64) -> f64 {
     nanos as f64 / 1000.0
 }
@@ -198,7 +201,11 @@ impl fmt::Display for Outcome {
         }
 
         if self.fetched_bytes > 0 {
-            writeln!(f, "consumed     {:.1} MB/s", per_second(self.fetched_bytes) / 1e6)?;
+            writeln!(
+                f,
+                "consumed     {:.1} MB/s",
+                per_second(self.fetched_bytes) / 1e6
+            )?;
         }
         if self.other_requests > 0 {
             writeln!(f, "others       {:.0}/s", per_second(self.other_requests))?;

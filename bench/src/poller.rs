@@ -58,7 +58,12 @@ impl Poller {
     /// Reports when `socket` becomes readable.
     pub(crate) fn add(&self, socket: impl AsFd, token: usize) -> io::Result<()> {
         let flags = EventFlags::IN | EventFlags::RDHUP;
-        Ok(epoll::add(&self.epoll, socket, EventData::new_u64(token as u64), flags)?)
+        Ok(epoll::add(
+            &self.epoll,
+            socket,
+            EventData::new_u64(token as u64),
+            flags,
+        )?)
     }
 
     /// Starts or stops reporting when the socket becomes writable.
@@ -72,7 +77,12 @@ impl Poller {
         if interest == Interest::ReadWrite {
             flags |= EventFlags::OUT;
         }
-        Ok(epoll::modify(&self.epoll, socket, EventData::new_u64(token as u64), flags)?)
+        Ok(epoll::modify(
+            &self.epoll,
+            socket,
+            EventData::new_u64(token as u64),
+            flags,
+        )?)
     }
 
     /// Waits until a socket is ready or the monotonic clock reaches `deadline`, in nanoseconds. Puts the ready sockets into `ready`.
@@ -83,7 +93,10 @@ impl Poller {
         ready: &mut Vec<Ready>,
     ) -> io::Result<()> {
         ready.clear();
-        let zero = Timespec { tv_sec: 0, tv_nsec: 0 };
+        let zero = Timespec {
+            tv_sec: 0,
+            tv_nsec: 0,
+        };
         let timeout = match deadline {
             Some(deadline) if deadline <= now => Some(&zero),
             _ => {
@@ -130,14 +143,20 @@ impl Poller {
             return Ok(());
         }
 
-        let zero = Timespec { tv_sec: 0, tv_nsec: 0 };
+        let zero = Timespec {
+            tv_sec: 0,
+            tv_nsec: 0,
+        };
         // Zero disarms a timerfd.
         let deadline_ns = deadline.unwrap_or(0);
         let it_value = Timespec {
             tv_sec: i64::try_from(deadline_ns / 1_000_000_000).unwrap_or(i64::MAX),
             tv_nsec: i64::try_from(deadline_ns % 1_000_000_000).unwrap_or(0),
         };
-        let timer_spec = Itimerspec { it_interval: zero, it_value };
+        let timer_spec = Itimerspec {
+            it_interval: zero,
+            it_value,
+        };
         timerfd_settime(&self.timer, TimerfdTimerFlags::ABSTIME, &timer_spec)?;
         self.timer_deadline = deadline;
         Ok(())

@@ -113,7 +113,12 @@ pub(crate) fn run(
             let load = produce::Produce::new(workload, &leaders)?;
             let engine = Engine::new(workload, &leaders.addresses(connections))?;
             let (outcome, stats) = engine.run(load, on_boundary)?;
-            validate_outcome(workload, outcome, &stats, Some((&mut leaders, &initial_watermarks)))
+            validate_outcome(
+                workload,
+                outcome,
+                &stats,
+                Some((&mut leaders, &initial_watermarks)),
+            )
         }
         Mode::EndToEnd { consumers, .. } => {
             let mut leaders = find_leaders()?;
@@ -124,9 +129,18 @@ pub(crate) fn run(
             addresses.extend(leaders.addresses(leaders.count() * consumers as usize));
             let engine = Engine::new(workload, &addresses)?;
             let (outcome, stats) = engine.run(load, on_boundary)?;
-            validate_outcome(workload, outcome, &stats, Some((&mut leaders, &initial_watermarks)))
+            validate_outcome(
+                workload,
+                outcome,
+                &stats,
+                Some((&mut leaders, &initial_watermarks)),
+            )
         }
-        Mode::Fetch { window, response_bytes, rate_max } => {
+        Mode::Fetch {
+            window,
+            response_bytes,
+            rate_max,
+        } => {
             let mut leaders = find_leaders()?;
             let log_starts = leaders.log_starts()?;
             let load = fetch::Fetch::new(
@@ -150,7 +164,9 @@ pub(crate) fn run(
             let (outcome, stats) = engine.run(idle::Idle, on_boundary)?;
             validate_outcome(workload, outcome, &stats, None)
         }
-        Mode::Groups { groups, members, .. } => {
+        Mode::Groups {
+            groups, members, ..
+        } => {
             groups::wait_for_coordinator(&mut BlockingClient::connect(address)?)?;
             let load = groups::Groups::new(workload, groups, members)?;
             let engine = Engine::new(workload, &vec![address; (groups * members) as usize])?;
@@ -202,7 +218,10 @@ fn validate_outcome(
     if reasons.is_empty() {
         Ok(outcome)
     } else {
-        Err(BenchError::Refused { reasons, outcome: Box::new(outcome) })
+        Err(BenchError::Refused {
+            reasons,
+            outcome: Box::new(outcome),
+        })
     }
 }
 
@@ -265,7 +284,9 @@ impl<'a> Engine<'a> {
             let stream = BlockingClient::connect(*address)?.handshake()?;
             let connection =
                 Connection::new(stream, input_bytes).map_err(io_error("connecting"))?;
-            poller.add(connection.stream(), token).map_err(io_error("epoll"))?;
+            poller
+                .add(connection.stream(), token)
+                .map_err(io_error("epoll"))?;
             connections.push(connection);
         }
 
@@ -276,7 +297,11 @@ impl<'a> Engine<'a> {
             stopping: false,
             to_flush: Vec::new(),
         };
-        Ok(Engine { workload, poller, context })
+        Ok(Engine {
+            workload,
+            poller,
+            context,
+        })
     }
 
     /// Runs the event loop through the warm-up, the measured time and the drain: lets the load send what is due, and passes it the responses.
@@ -296,12 +321,16 @@ impl<'a> Engine<'a> {
             load.tick(now, &mut self.context)?;
             self.flush()?;
             now = clock::now_ns();
-            let wake_at =
-                [load.next_send_time().filter(|_| !self.context.stopping), phases.next_deadline()]
-                    .into_iter()
-                    .flatten()
-                    .min();
-            self.poller.wait(wake_at, now, &mut ready).map_err(io_error("epoll"))?;
+            let wake_at = [
+                load.next_send_time().filter(|_| !self.context.stopping),
+                phases.next_deadline(),
+            ]
+            .into_iter()
+            .flatten()
+            .min();
+            self.poller
+                .wait(wake_at, now, &mut ready)
+                .map_err(io_error("epoll"))?;
 
             for event in &ready {
                 if event.writable {
@@ -323,12 +352,22 @@ impl<'a> Engine<'a> {
 
     /// Reads once from a connection, and passes each complete response to the load.
     fn read(&mut self, token: usize, load: &mut impl Load) -> Result<(), BenchError> {
-        let Some(connection) = self.context.connections.get_mut(token) else { return Ok(()) };
-        let bytes_max = if self.workload.gives_way { BACKGROUND_READ_BYTES } else { u64::MAX };
-        let mut input = connection.fill(bytes_max).map_err(io_error("reading a reply"))?;
+        let Some(connection) = self.context.connections.get_mut(token) else {
+            return Ok(());
+        };
+        let bytes_max = if self.workload.gives_way {
+            BACKGROUND_READ_BYTES
+        } else {
+            u64::MAX
+        };
+        let mut input = connection
+            .fill(bytes_max)
+            .map_err(io_error("reading a reply"))?;
         let now = clock::now_ns();
         let result = loop {
-            let Some(connection) = self.context.connections.get_mut(token) else { break Ok(()) };
+            let Some(connection) = self.context.connections.get_mut(token) else {
+                break Ok(());
+            };
             let frame = match input.next_frame() {
                 Ok(Some(frame)) => frame,
                 Ok(None) => break Ok(()),
@@ -352,7 +391,9 @@ impl<'a> Engine<'a> {
     /// Writes the queued frames of all connections. Polls for write readiness only on those whose socket is full.
     fn flush(&mut self) -> Result<(), BenchError> {
         while let Some(token) = self.context.to_flush.pop() {
-            let Some(connection) = self.context.connections.get_mut(token) else { continue };
+            let Some(connection) = self.context.connections.get_mut(token) else {
+                continue;
+            };
             let interest_change = connection.flush().map_err(io_error("sending a request"))?;
             if let Some(interest) = interest_change {
                 self.poller
@@ -510,5 +551,8 @@ impl Phases {
 }
 
 fn io_error(doing: &str) -> impl Fn(std::io::Error) -> BenchError {
-    move |source| BenchError::Io { doing: doing.to_owned(), source }
+    move |source| BenchError::Io {
+        doing: doing.to_owned(),
+        source,
+    }
 }

@@ -52,8 +52,14 @@ impl BlockingClient {
                 stream.set_read_timeout(Some(REQUEST_TIMEOUT))?;
                 Ok(stream)
             })
-            .map_err(|source| BenchError::Io { doing: doing(), source })?;
-        Ok(BlockingClient { stream, correlation_id: 0 })
+            .map_err(|source| BenchError::Io {
+                doing: doing(),
+                source,
+            })?;
+        Ok(BlockingClient {
+            stream,
+            correlation_id: 0,
+        })
     }
 
     /// Sends an ApiVersions request, as every client does first, and returns the socket.
@@ -97,7 +103,9 @@ impl BlockingClient {
         let response = self.call(&request, CREATE_TOPICS_VERSION)?;
         for topic in &response.topics {
             let message = topic.error_message.as_deref().unwrap_or_default();
-            check_error_code(topic.error_code, || format!("creating topic {name} {message}"))?;
+            check_error_code(topic.error_code, || {
+                format!("creating topic {name} {message}")
+            })?;
         }
         self.await_leaders(name, partitions)
     }
@@ -181,7 +189,9 @@ impl BlockingClient {
         let mut offset_by_partition = HashMap::new();
         for partition in response.topics.iter().flat_map(|topic| &topic.partitions) {
             let index = partition.partition_index;
-            check_error_code(partition.error_code, || format!("offsets of {topic}-{index}"))?;
+            check_error_code(partition.error_code, || {
+                format!("offsets of {topic}-{index}")
+            })?;
             offset_by_partition.insert(index, partition.offset);
         }
 
@@ -224,10 +234,17 @@ impl BlockingClient {
         let response = self.call(&request, FETCH_VERSION)?;
         check_error_code(response.error_code, context)?;
         let mut batch_count = 0;
-        for fetched in response.responses.iter().flat_map(|topic| &topic.partitions) {
+        for fetched in response
+            .responses
+            .iter()
+            .flat_map(|topic| &topic.partitions)
+        {
             check_error_code(fetched.error_code, context)?;
-            let bytes =
-                fetched.records.as_ref().and_then(wire::Records::to_bytes).unwrap_or_default();
+            let bytes = fetched
+                .records
+                .as_ref()
+                .and_then(wire::Records::to_bytes)
+                .unwrap_or_default();
             for batch in records::batches(&bytes).tolerating_partial_tail() {
                 batch
                     .and_then(|batch| batch.check_crc().map(|()| batch))
@@ -237,7 +254,10 @@ impl BlockingClient {
         }
 
         if batch_count == 0 {
-            return Err(BenchError::Protocol(format!("{}: no batches were returned", context())));
+            return Err(BenchError::Protocol(format!(
+                "{}: no batches were returned",
+                context()
+            )));
         }
         Ok(batch_count)
     }
@@ -251,7 +271,10 @@ impl BlockingClient {
         let api = R::KEY.name();
         self.correlation_id = self.correlation_id.wrapping_add(1);
         let bytes = encode(request, version, self.correlation_id)?;
-        let io_error = |source| BenchError::Io { doing: format!("{api} request"), source };
+        let io_error = |source| BenchError::Io {
+            doing: format!("{api} request"),
+            source,
+        };
         self.stream.write_all(&bytes).map_err(io_error)?;
 
         let mut len = [0; 4];
@@ -301,5 +324,9 @@ pub(crate) fn check_error_code(
     if code == 0 {
         return Ok(());
     }
-    Err(BenchError::Protocol(format!("{}: {}", context(), error_name(code))))
+    Err(BenchError::Protocol(format!(
+        "{}: {}",
+        context(),
+        error_name(code)
+    )))
 }

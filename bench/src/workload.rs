@@ -141,7 +141,10 @@ impl Default for Workload {
             topic: "bench".to_owned(),
             partitions: 16,
             connections: 4,
-            batch: BatchShape { records: 1, value_bytes: 1000 },
+            batch: BatchShape {
+                records: 1,
+                value_bytes: 1000,
+            },
             acks: 1,
             warm_up_seconds: 1.0,
             seconds: 5.0,
@@ -182,7 +185,10 @@ impl Workload {
         }
 
         match self.mode {
-            Mode::Produce { arrivals, partitions_per_request } => {
+            Mode::Produce {
+                arrivals,
+                partitions_per_request,
+            } => {
                 if partitions_per_request == 0 || partitions_per_request > self.partitions {
                     return invalid(
                         "partitions per request must be between 1 and the number of partitions",
@@ -190,7 +196,10 @@ impl Workload {
                 }
                 arrivals.check()
             }
-            Mode::EndToEnd { arrivals, consumers } => {
+            Mode::EndToEnd {
+                arrivals,
+                consumers,
+            } => {
                 if consumers == 0 {
                     return invalid("end-to-end mode needs at least one consumer");
                 }
@@ -202,15 +211,20 @@ impl Workload {
                 arrivals.check()
             }
             Mode::Fetch { window: 0, .. } => invalid("the window must be at least 1"),
-            Mode::Fetch { response_bytes: 0, .. } => {
-                invalid("the response size must be at least 1 byte")
-            }
-            Mode::Fetch { rate_max: Some(rate), .. } if !(rate.is_finite() && rate > 0.0) => {
+            Mode::Fetch {
+                response_bytes: 0, ..
+            } => invalid("the response size must be at least 1 byte"),
+            Mode::Fetch {
+                rate_max: Some(rate),
+                ..
+            } if !(rate.is_finite() && rate > 0.0) => {
                 invalid("the rate must be more than 0 requests per second")
             }
-            Mode::Groups { groups, members, interval_ms }
-                if groups == 0 || members == 0 || interval_ms == 0 =>
-            {
+            Mode::Groups {
+                groups,
+                members,
+                interval_ms,
+            } if groups == 0 || members == 0 || interval_ms == 0 => {
                 invalid("groups, members and interval must be at least 1")
             }
             Mode::Fetch { .. } | Mode::Groups { .. } | Mode::Idle => Ok(()),
@@ -224,9 +238,11 @@ impl Workload {
     pub fn target_rate(&self) -> Option<f64> {
         match self.mode {
             Mode::Produce { arrivals, .. } | Mode::EndToEnd { arrivals, .. } => arrivals.rate(),
-            Mode::Groups { groups, members, interval_ms } => {
-                Some(f64::from(groups) * f64::from(members) * 1000.0 / f64::from(interval_ms))
-            }
+            Mode::Groups {
+                groups,
+                members,
+                interval_ms,
+            } => Some(f64::from(groups) * f64::from(members) * 1000.0 / f64::from(interval_ms)),
             Mode::Fetch { .. } | Mode::Idle => None,
         }
     }
@@ -255,15 +271,17 @@ impl Arrivals {
 
     fn check(self) -> Result<(), BenchError> {
         match self {
-            Arrivals::Closed { window: 0 } => {
-                Err(BenchError::Workload("the window must be at least 1".to_owned()))
-            }
+            Arrivals::Closed { window: 0 } => Err(BenchError::Workload(
+                "the window must be at least 1".to_owned(),
+            )),
             Arrivals::Closed { .. } => Ok(()),
             Arrivals::Constant { rate } => {
                 if rate.is_finite() && rate > 0.0 {
                     Ok(())
                 } else {
-                    Err(BenchError::Workload("the rate must be more than 0".to_owned()))
+                    Err(BenchError::Workload(
+                        "the rate must be more than 0".to_owned(),
+                    ))
                 }
             }
         }

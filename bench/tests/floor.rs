@@ -37,13 +37,19 @@ impl Running {
         let (tell, told) = std::sync::mpsc::channel();
         let thread = std::thread::spawn(move || {
             let floor = change(Floor::bind(&options).unwrap());
-            tell.send((floor.address().unwrap(), floor.stop_flag())).unwrap();
+            tell.send((floor.address().unwrap(), floor.stop_flag()))
+                .unwrap();
             floor.run().unwrap();
         });
         let (address, stop) = told.recv().unwrap();
         let mut control = BlockingClient::connect(address).unwrap();
         control.create_topic("bench", 16, &[]).unwrap();
-        Running { address, stop, thread: Some(thread), dir }
+        Running {
+            address,
+            stop,
+            thread: Some(thread),
+            dir,
+        }
     }
 }
 
@@ -58,11 +64,19 @@ impl Drop for Running {
 }
 
 fn short(mode: Mode) -> Workload {
-    Workload { mode, warm_up_seconds: 0.05, seconds: 0.3, ..Workload::default() }
+    Workload {
+        mode,
+        warm_up_seconds: 0.05,
+        seconds: 0.3,
+        ..Workload::default()
+    }
 }
 
 fn closed(window: u32) -> Mode {
-    Mode::Produce { arrivals: Arrivals::Closed { window }, partitions_per_request: 1 }
+    Mode::Produce {
+        arrivals: Arrivals::Closed { window },
+        partitions_per_request: 1,
+    }
 }
 
 /// Runs a workload. Tries again with more time if a busy machine answered nothing at all.
@@ -93,19 +107,50 @@ fn reasons(workload: &Workload, floor: &Running) -> String {
 fn closed_window_counts_acknowledged_batches() {
     let floor = Running::start("closed");
     for (batch, connections) in [
-        (BatchShape { records: 1, value_bytes: 1000 }, 4),
-        (BatchShape { records: 160, value_bytes: 100 }, 1),
-        (BatchShape { records: 1000, value_bytes: 1000 }, 2),
-        (BatchShape { records: 1, value_bytes: 0 }, 40),
+        (
+            BatchShape {
+                records: 1,
+                value_bytes: 1000,
+            },
+            4,
+        ),
+        (
+            BatchShape {
+                records: 160,
+                value_bytes: 100,
+            },
+            1,
+        ),
+        (
+            BatchShape {
+                records: 1000,
+                value_bytes: 1000,
+            },
+            2,
+        ),
+        (
+            BatchShape {
+                records: 1,
+                value_bytes: 0,
+            },
+            40,
+        ),
     ] {
-        let workload = Workload { batch, connections, ..short(closed(5)) };
+        let workload = Workload {
+            batch,
+            connections,
+            ..short(closed(5))
+        };
         let outcome = good(&workload, &floor);
         assert!(outcome.requests > 0, "{outcome}");
         assert_eq!(outcome.batches, outcome.requests);
         assert_eq!(outcome.records, outcome.batches * u64::from(batch.records));
         assert!(outcome.bytes > outcome.records * u64::from(batch.value_bytes));
         let verified = outcome.verified.unwrap();
-        assert!(verified.records >= outcome.records, "the verification includes warm-up and drain");
+        assert!(
+            verified.records >= outcome.records,
+            "the verification includes warm-up and drain"
+        );
         assert!(verified.batches_read_back > 0);
     }
 }
@@ -121,13 +166,20 @@ fn a_floor_with_a_follower_passes_its_requests_on() {
         std::thread::spawn(move || walser_bench::floor::follow(&follower, &own));
         floor.with_followers(&[address], &dir).unwrap()
     });
-    let workload = Workload { lists_answers: true, ..short(closed(2)) };
+    let workload = Workload {
+        lists_answers: true,
+        ..short(closed(2))
+    };
     let outcome = good(&workload, &floor);
     assert_eq!(outcome.answers.len() as u64, outcome.latency.count);
 
     let copy = std::fs::read(floor.dir.join("follower/synced")).unwrap();
     assert!(
-        copy[..1 << 20].windows(5).filter(|it| it == b"bench").count() > 8,
+        copy[..1 << 20]
+            .windows(5)
+            .filter(|it| it == b"bench")
+            .count()
+            > 8,
         "the follower has the requests"
     );
 }
@@ -137,9 +189,15 @@ fn request_can_contain_several_partitions() {
     let floor = Running::start("many");
     let arrivals = Arrivals::Closed { window: 3 };
     for partitions_per_request in [3, 16] {
-        let workload = short(Mode::Produce { arrivals, partitions_per_request });
+        let workload = short(Mode::Produce {
+            arrivals,
+            partitions_per_request,
+        });
         let outcome = good(&workload, &floor);
-        assert_eq!(outcome.batches, outcome.requests * u64::from(partitions_per_request));
+        assert_eq!(
+            outcome.batches,
+            outcome.requests * u64::from(partitions_per_request)
+        );
     }
 }
 
@@ -147,7 +205,10 @@ fn request_can_contain_several_partitions() {
 fn latency_counts_from_the_intended_start() {
     let floor = Running::start("open");
     let arrivals = Arrivals::Constant { rate: 500.0 };
-    let workload = short(Mode::Produce { arrivals, partitions_per_request: 1 });
+    let workload = short(Mode::Produce {
+        arrivals,
+        partitions_per_request: 1,
+    });
     let outcome = good(&workload, &floor);
     assert_eq!(outcome.target_rate, Some(500.0));
     // Every request of the measured time has a latency, however late its response was.
@@ -158,19 +219,28 @@ fn latency_counts_from_the_intended_start() {
 #[test]
 fn one_error_response_refuses_the_run() {
     const NOT_ENOUGH_REPLICAS: i16 = 19;
-    let floor =
-        Running::start_changed("error", |floor| floor.failing_with(NOT_ENOUGH_REPLICAS, 100));
+    let floor = Running::start_changed("error", |floor| {
+        floor.failing_with(NOT_ENOUGH_REPLICAS, 100)
+    });
     let workload = short(closed(2));
     let found = walser_bench::run(&workload, floor.address);
-    let Err(BenchError::Refused { reasons, outcome }) = found else { panic!("{found:?}") };
-    assert!(reasons.join(" ").contains("NOT_ENOUGH_REPLICAS"), "{reasons:?}");
+    let Err(BenchError::Refused { reasons, outcome }) = found else {
+        panic!("{found:?}")
+    };
+    assert!(
+        reasons.join(" ").contains("NOT_ENOUGH_REPLICAS"),
+        "{reasons:?}"
+    );
     assert_eq!(outcome.errors.len(), 1);
 }
 
 #[test]
 fn missing_topic_refuses_the_run() {
     let floor = Running::start("absent");
-    let workload = Workload { topic: "absent".to_owned(), ..short(closed(1)) };
+    let workload = Workload {
+        topic: "absent".to_owned(),
+        ..short(closed(1))
+    };
     let found = reasons(&workload, &floor);
     assert!(found.contains("UNKNOWN_TOPIC_OR_PARTITION"), "{found}");
 }
@@ -182,10 +252,18 @@ fn high_watermark_reveals_another_writer() {
     let found = walser_bench::run_with_callback(&short(closed(1)), floor.address, &mut |_| {
         // A second run inside this one acts as another writer.
         if !seen.swap(true, Ordering::Relaxed) {
-            good(&Workload { verify: false, ..short(closed(1)) }, &floor);
+            good(
+                &Workload {
+                    verify: false,
+                    ..short(closed(1))
+                },
+                &floor,
+            );
         }
     });
-    let Err(error) = found else { panic!("the run must be refused") };
+    let Err(error) = found else {
+        panic!("the run must be refused")
+    };
     assert!(error.to_string().contains("high watermark"), "{error}");
 }
 
@@ -196,7 +274,9 @@ fn lost_connection_refuses_the_run() {
     let mut floor = Some(floor);
     let found =
         walser_bench::run_with_callback(&short(closed(1)), address, &mut |_| drop(floor.take()));
-    let Err(error) = found else { panic!("the run must be refused") };
+    let Err(error) = found else {
+        panic!("the run must be refused")
+    };
     assert!(matches!(error, BenchError::Io { .. }), "{error}");
 }
 
@@ -209,20 +289,33 @@ fn outcome_round_trips_through_json() {
     // Fractions may lose their last bit. Everything else is exact.
     assert_eq!(read.workload, outcome.workload);
     assert_eq!(read.latency.histogram, outcome.latency.histogram);
-    assert_eq!((read.requests, read.bytes), (outcome.requests, outcome.bytes));
+    assert_eq!(
+        (read.requests, read.bytes),
+        (outcome.requests, outcome.bytes)
+    );
     assert_eq!(read.verified, outcome.verified);
 }
 
 #[test]
 fn every_batch_arrives_at_every_consumer() {
     let floor = Running::start("end-to-end");
-    for (arrivals, consumers, connections) in
-        [(Arrivals::Constant { rate: 500.0 }, 1, 1), (Arrivals::Closed { window: 2 }, 3, 4)]
-    {
-        let workload = Workload { connections, ..short(Mode::EndToEnd { arrivals, consumers }) };
+    for (arrivals, consumers, connections) in [
+        (Arrivals::Constant { rate: 500.0 }, 1, 1),
+        (Arrivals::Closed { window: 2 }, 3, 4),
+    ] {
+        let workload = Workload {
+            connections,
+            ..short(Mode::EndToEnd {
+                arrivals,
+                consumers,
+            })
+        };
         let outcome = good(&workload, &floor);
         let end_to_end = outcome.end_to_end.unwrap();
-        assert_eq!(end_to_end.count, outcome.latency.count * u64::from(consumers));
+        assert_eq!(
+            end_to_end.count,
+            outcome.latency.count * u64::from(consumers)
+        );
         assert!(outcome.other_requests > 0 && outcome.fetched_bytes > 0);
         assert!(outcome.verified.unwrap().batches_read_back > 0);
     }
@@ -232,26 +325,60 @@ fn every_batch_arrives_at_every_consumer() {
 fn second_writer_refuses_an_end_to_end_run() {
     let floor = Running::start("end-to-end-writer");
     let arrivals = Arrivals::Closed { window: 1 };
-    let workload = short(Mode::EndToEnd { arrivals, consumers: 1 });
+    let workload = short(Mode::EndToEnd {
+        arrivals,
+        consumers: 1,
+    });
     let seen = AtomicBool::new(false);
     let found = walser_bench::run_with_callback(&workload, floor.address, &mut |_| {
         if !seen.swap(true, Ordering::Relaxed) {
-            good(&Workload { verify: false, ..short(closed(1)) }, &floor);
+            good(
+                &Workload {
+                    verify: false,
+                    ..short(closed(1))
+                },
+                &floor,
+            );
         }
     });
-    let Err(error) = found else { panic!("the run must be refused") };
+    let Err(error) = found else {
+        panic!("the run must be refused")
+    };
     assert!(matches!(error, BenchError::Protocol(_)), "{error}");
 }
 
 #[test]
 fn repeated_fetches_count_whole_batches() {
     let floor = Running::start("fetch");
-    let batch = BatchShape { records: 16, value_bytes: 1000 };
-    good(&Workload { batch, ..short(closed(5)) }, &floor);
+    let batch = BatchShape {
+        records: 16,
+        value_bytes: 1000,
+    };
+    good(
+        &Workload {
+            batch,
+            ..short(closed(5))
+        },
+        &floor,
+    );
     for (window, connections, response_bytes) in [(1, 1, 64 << 10), (3, 4, 1 << 20), (1, 2, 100)] {
-        let mode = Mode::Fetch { window, response_bytes, rate_max: None };
-        let outcome = good(&Workload { batch, connections, ..short(mode) }, &floor);
-        assert!(outcome.requests > 0 && outcome.batches >= outcome.requests, "{outcome}");
+        let mode = Mode::Fetch {
+            window,
+            response_bytes,
+            rate_max: None,
+        };
+        let outcome = good(
+            &Workload {
+                batch,
+                connections,
+                ..short(mode)
+            },
+            &floor,
+        );
+        assert!(
+            outcome.requests > 0 && outcome.batches >= outcome.requests,
+            "{outcome}"
+        );
         assert_eq!(outcome.records, outcome.batches * 16);
         assert!(outcome.verified.unwrap().batches_read_back > 0);
     }
@@ -260,32 +387,59 @@ fn repeated_fetches_count_whole_batches() {
 #[test]
 fn fetching_an_empty_topic_is_refused() {
     let floor = Running::start("fetch-empty");
-    let found =
-        reasons(&short(Mode::Fetch { window: 1, response_bytes: 1000, rate_max: None }), &floor);
+    let found = reasons(
+        &short(Mode::Fetch {
+            window: 1,
+            response_bytes: 1000,
+            rate_max: None,
+        }),
+        &floor,
+    );
     assert!(found.contains("nothing to read"), "{found}");
 }
 
 #[test]
 fn idle_connections() {
     let floor = Running::start("rounds");
-    let idle = good(&Workload { connections: 200, ..short(Mode::Idle) }, &floor);
+    let idle = good(
+        &Workload {
+            connections: 200,
+            ..short(Mode::Idle)
+        },
+        &floor,
+    );
     assert_eq!(idle.requests, 0);
 }
 
 #[test]
 fn groups_form_and_commit_at_their_rate() {
     let floor = Running::start("groups");
-    let mode = Mode::Groups { groups: 20, members: 3, interval_ms: 100 };
+    let mode = Mode::Groups {
+        groups: 20,
+        members: 3,
+        interval_ms: 100,
+    };
     let outcome = good(&short(mode), &floor);
     assert_eq!(outcome.target_rate, Some(600.0));
-    assert!(outcome.latency.count > 150, "every commit of the counted time: {outcome}");
+    assert!(
+        outcome.latency.count > 150,
+        "every commit of the counted time: {outcome}"
+    );
 }
 
 #[test]
 fn failed_commit_refuses_the_run() {
     const ILLEGAL_GENERATION: i16 = 22;
-    let floor =
-        Running::start_changed("groups-error", |floor| floor.failing_with(ILLEGAL_GENERATION, 5));
-    let found = reasons(&short(Mode::Groups { groups: 2, members: 2, interval_ms: 10 }), &floor);
+    let floor = Running::start_changed("groups-error", |floor| {
+        floor.failing_with(ILLEGAL_GENERATION, 5)
+    });
+    let found = reasons(
+        &short(Mode::Groups {
+            groups: 2,
+            members: 2,
+            interval_ms: 10,
+        }),
+        &floor,
+    );
     assert!(found.contains("ILLEGAL_GENERATION"), "{found}");
 }

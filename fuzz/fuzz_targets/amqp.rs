@@ -9,7 +9,11 @@ extern crate self as broker;
 extern crate self as listeners;
 
 #[path = "../../crates/protocols/amqp/src/v091"]
-#[allow(dead_code, unfulfilled_lint_expectations, reason = "the target uses a part of the crate")]
+#[allow(
+    dead_code,
+    unfulfilled_lint_expectations,
+    reason = "the target uses a part of the crate"
+)]
 mod v091 {
     pub mod codec;
     pub mod exception;
@@ -151,7 +155,10 @@ fn check_091(data: &[u8]) {
             &properties,
         );
         let head = v1::message::encode_delivery_prefix(
-            &message::Message { properties: data.into(), ..Default::default() },
+            &message::Message {
+                properties: data.into(),
+                ..Default::default()
+            },
             0,
             true,
         );
@@ -169,8 +176,11 @@ fn check_1(data: &[u8]) {
     );
     if let Ok(received) = v1::message::IncomingMessage::parse(data) {
         let message = received.to_message("e", "k", Some("origin"), 0);
-        let payload =
-            [&v1::message::encode_delivery_prefix(&message, 1, false), message.body].concat();
+        let payload = [
+            &v1::message::encode_delivery_prefix(&message, 1, false),
+            message.body,
+        ]
+        .concat();
         let again = v1::message::IncomingMessage::parse(&payload)
             .map(|it| it.to_message("e", "k", None, 0).body.to_vec());
         assert!(payload.len() > limits::SECTIONS_BYTES_MAX || again.as_deref() == Ok(message.body));
@@ -188,7 +198,10 @@ fn check_1(data: &[u8]) {
 }
 
 fn check_stomp(data: &[u8]) {
-    let whole = stomp::codec::FrameSplitter::default().frame_len(data, 1_000).ok().flatten();
+    let whole = stomp::codec::FrameSplitter::default()
+        .frame_len(data, 1_000)
+        .ok()
+        .flatten();
     let mut cutter = stomp::codec::FrameSplitter::default();
     let in_pieces =
         (0..=data.len()).find_map(|len| cutter.frame_len(&data[..len], 1_000).transpose());
@@ -206,11 +219,16 @@ fn check_stomp(data: &[u8]) {
 
     let mut output = OutputBuffer(Vec::new());
     let mut writer = stomp::codec::Writer::new(&mut output, stomp::codec::Version::V12, "MESSAGE");
-    frame.headers.iter().for_each(|(name, value)| _ = writer.header(name, value));
+    frame
+        .headers
+        .iter()
+        .for_each(|(name, value)| _ = writer.header(name, value));
     writer.end();
     let named = Vec::from_iter(frame.headers.into_iter().filter(|it| !it.0.is_empty()));
     assert_eq!(
-        stomp::codec::Frame::parse(&output.0, stomp::codec::Version::V12).unwrap().headers,
+        stomp::codec::Frame::parse(&output.0, stomp::codec::Version::V12)
+            .unwrap()
+            .headers,
         named
     );
 }

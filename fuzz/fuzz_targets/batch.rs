@@ -27,7 +27,9 @@ fn check(data: &[u8]) {
 fn one(batch: &Batch<'_>) {
     let header = batch.header;
     assert_eq!(BatchHeader::parse(&header.to_bytes()), Ok(header));
-    let Ok(section) = batch.uncompressed_records(CAP) else { return };
+    let Ok(section) = batch.uncompressed_records(CAP) else {
+        return;
+    };
     assert!(header.codec() == Codec::None || section.len() <= CAP);
 
     let mut walk = batch.records(&section);
@@ -35,14 +37,19 @@ fn one(batch: &Batch<'_>) {
     let complete =
         i32::try_from(records.len()) == Ok(header.record_count) && walk.rest().is_empty();
     let checked = check_records(&section, &header);
-    assert!(checked.is_err() || complete, "checked, and yet not to be walked");
+    assert!(
+        checked.is_err() || complete,
+        "checked, and yet not to be walked"
+    );
 
     for codec in Codec::ALL {
         let anew = recompress_section(batch, codec, None, &section).expect("small enough");
         let anew = Batch::parse(&anew).expect("we wrote it");
         anew.check_crc().expect("we wrote it");
         assert_eq!(anew.header.codec(), codec);
-        let back = anew.uncompressed_records(section.len()).expect("it takes what it took");
+        let back = anew
+            .uncompressed_records(section.len())
+            .expect("it takes what it took");
         assert_eq!(back, section, "{codec}");
     }
 
@@ -76,15 +83,21 @@ fn rebuild(header: &BatchHeader, records: &[Record<'_>]) {
         let back = again.next().expect("as many").expect("we wrote it");
         assert_eq!(
             (back.offset_delta, back.key, back.value, back.headers.raw()),
-            (record.offset_delta, record.key, record.value, record.headers.raw()),
+            (
+                record.offset_delta,
+                record.key,
+                record.value,
+                record.headers.raw()
+            ),
         );
     }
     assert!(again.next().is_none());
 }
 
 fn seeds() -> Vec<Vec<u8>> {
-    let mut seeds: Vec<Vec<u8>> =
-        Codec::ALL.map(|codec| walser_fuzz::sample_batch(codec, 0)).to_vec();
+    let mut seeds: Vec<Vec<u8>> = Codec::ALL
+        .map(|codec| walser_fuzz::sample_batch(codec, 0))
+        .to_vec();
     let mut two = walser_fuzz::sample_batch(Codec::None, 0);
     two.extend(walser_fuzz::sample_batch(Codec::Lz4, 2));
     seeds.push(two);

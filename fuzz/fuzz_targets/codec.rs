@@ -7,7 +7,11 @@ use records::codec::{CodecError, compress, decompress};
 
 /// The memory of a codec besides its output; lz4 keeps two blocks of 4 MiB.
 fn beside(codec: Codec) -> usize {
-    if codec == Codec::Lz4 { 10 << 20 } else { 512 << 10 }
+    if codec == Codec::Lz4 {
+        10 << 20
+    } else {
+        512 << 10
+    }
 }
 
 fn check(data: &[u8]) {
@@ -27,7 +31,10 @@ fn check(data: &[u8]) {
 
     if let Some(less) = data.len().checked_sub(1) {
         let refused = decompress(codec, &packed, less);
-        assert!(matches!(refused, Err(CodecError::TooLarge { .. })), "{codec}: {refused:?}");
+        assert!(
+            matches!(refused, Err(CodecError::TooLarge { .. })),
+            "{codec}: {refused:?}"
+        );
     }
 }
 

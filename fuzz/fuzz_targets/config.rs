@@ -7,7 +7,11 @@ use settings::{BROKER_KEYS, BrokerConfig, Format, Settings, Source};
 fn check(data: &[u8]) {
     let mut rest = data;
     let [which] = walser_fuzz::number(&mut rest);
-    let format = if which % 2 == 0 { Format::Properties } else { Format::Toml };
+    let format = if which % 2 == 0 {
+        Format::Properties
+    } else {
+        Format::Toml
+    };
     let mut settings = Settings::new();
     for error in settings.add_file("walser.conf", format, rest) {
         assert!(!error.to_string().is_empty());
@@ -17,8 +21,17 @@ fn check(data: &[u8]) {
         for setting in settings.explicit(key.name) {
             let mut again = Settings::new();
             let set = again.set(key.name, &setting.value, Source::Default);
-            assert!(set.is_ok(), "{}: its normal form is refused: {set:?}", key.name);
-            assert_eq!(again.explicit(key.name)[0].value, setting.value, "{}", key.name);
+            assert!(
+                set.is_ok(),
+                "{}: its normal form is refused: {set:?}",
+                key.name
+            );
+            assert_eq!(
+                again.explicit(key.name)[0].value,
+                setting.value,
+                "{}",
+                key.name
+            );
         }
     }
 

@@ -8,7 +8,11 @@ use rocketmq::scanner::Scanner;
 
 // The decoders alone, because their crate would bring the whole broker into the build.
 #[path = "../../crates/protocols/rocketmq/src"]
-#[allow(dead_code, unused_imports, reason = "the target uses a part of the crate")]
+#[allow(
+    dead_code,
+    unused_imports,
+    reason = "the target uses a part of the crate"
+)]
 mod rocketmq {
     #[path = "."]
     pub mod proto {
@@ -35,7 +39,12 @@ const FIELDS_MAX: usize = 1_000;
 fn survives<M: Message + Default>(data: &[u8]) -> Option<M> {
     let request = M::decode(Bytes::copy_from_slice(data)).ok()?;
     let encoded = request.encode_to_vec();
-    assert_eq!(M::decode(&*encoded).expect("its own encoding").encode_to_vec(), encoded);
+    assert_eq!(
+        M::decode(&*encoded)
+            .expect("its own encoding")
+            .encode_to_vec(),
+        encoded
+    );
     Some(request)
 }
 
@@ -44,7 +53,9 @@ fn check(data: &[u8]) {
     let mut pieces = data.to_vec();
     let mut scanner = Scanner::new();
     Scanner::new().scan(&mut whole);
-    pieces.chunks_mut(1 + data.len() % 7).for_each(|piece| scanner.scan(piece));
+    pieces
+        .chunks_mut(1 + data.len() % 7)
+        .for_each(|piece| scanner.scan(piece));
     assert_eq!(whole, pieces);
 
     if let Some(count) = count_messages(data, FIELDS_MAX) {
@@ -74,13 +85,24 @@ fn check(data: &[u8]) {
 }
 
 fn seeds() -> Vec<Vec<u8>> {
-    let mut message =
-        rocketmq::proto::Message { body: Bytes::from_static(b"body"), ..Default::default() };
-    message.properties.insert("name".to_owned(), "value".to_owned());
+    let mut message = rocketmq::proto::Message {
+        body: Bytes::from_static(b"body"),
+        ..Default::default()
+    };
+    message
+        .properties
+        .insert("name".to_owned(), "value".to_owned());
     message.system.keys.push("key".to_owned());
-    let headers = [&[0; 24][..], b"\0\0\x10\x01\x04\0\0\0\x01\x40\x0a:authority\x03a:1"].concat();
+    let headers = [
+        &[0; 24][..],
+        b"\0\0\x10\x01\x04\0\0\0\x01\x40\x0a:authority\x03a:1",
+    ]
+    .concat();
     vec![
-        SendRequest { messages: vec![message] }.encode_to_vec(),
+        SendRequest {
+            messages: vec![message],
+        }
+        .encode_to_vec(),
         ReceiveRequest::default().encode_to_vec(),
         headers,
     ]

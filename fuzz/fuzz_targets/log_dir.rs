@@ -64,7 +64,8 @@ fn check(data: &[u8]) {
         }
 
         let path = directory.join(name);
-        disk.replace(&path, &content).expect("the simulated disk is never full");
+        disk.replace(&path, &content)
+            .expect("the simulated disk is never full");
         if let Ok(entries) = dump::open(disk, &path) {
             assert!(entries.take(content.len() + 2).count() <= content.len() + 1);
         }
@@ -74,7 +75,9 @@ fn check(data: &[u8]) {
         claim_rest(disk, directory);
     }
 
-    let Ok(dir) = LogDir::open(&env, directory, 1) else { return };
+    let Ok(dir) = LogDir::open(&env, directory, 1) else {
+        return;
+    };
     let log = match dir.open_log("t", 0, TOPIC, config()) {
         Ok(log) => log,
         Err(error) => {
@@ -99,8 +102,14 @@ fn check(data: &[u8]) {
     }
 
     let dir = LogDir::open(&env, directory, 1).expect("it was open before");
-    let log = dir.open_log("t", 0, TOPIC, config()).expect("it was open before");
-    assert_eq!((log.log_start(), log.log_end()), (start, end), "closed in order and opened again");
+    let log = dir
+        .open_log("t", 0, TOPIC, config())
+        .expect("it was open before");
+    assert_eq!(
+        (log.log_start(), log.log_end()),
+        (start, end),
+        "closed in order and opened again"
+    );
 }
 
 /// Writes a catalogue that says that the log was closed with these files.
@@ -112,9 +121,12 @@ fn claim_rest(disk: &dyn Disk, directory: &Path) {
         Some((Offset(base), u32::try_from(size).ok()?))
     });
     let Some((base, size)) = last else { return };
-    let Ok(known) = disk.read(&catalogue, u64::MAX) else { return };
+    let Ok(known) = disk.read(&catalogue, u64::MAX) else {
+        return;
+    };
     if let Some(claimed) = reread::catalogue_at_rest(&known, base, base, size) {
-        disk.replace(&catalogue, &claimed).expect("the simulated disk is never full");
+        disk.replace(&catalogue, &claimed)
+            .expect("the simulated disk is never full");
     }
 }
 
@@ -124,9 +136,14 @@ fn read(log: &Log) {
     assert!(at <= end);
 
     while at < end {
-        let Ok(slice) = log.read(at, Offset::MAX, 4096) else { break };
+        let Ok(slice) = log.read(at, Offset::MAX, 4096) else {
+            break;
+        };
         let Ok(bytes) = slice.load() else { break };
-        assert!(slice.next_offset > at || bytes.is_empty(), "a read that does not go on");
+        assert!(
+            slice.next_offset > at || bytes.is_empty(),
+            "a read that does not go on"
+        );
         if bytes.is_empty() {
             break;
         }
@@ -147,12 +164,24 @@ fn seeds() -> Vec<Vec<u8>> {
 
     let mut times = 2_000_u64.to_be_bytes().to_vec();
     times.extend(1_u32.to_be_bytes());
-    let parts: [&[u8]; 9] = [&records, &index, &times, b"", b"", b"0\n1\n3 0\n", b"", b"", b""];
+    let parts: [&[u8]; 9] = [
+        &records,
+        &index,
+        &times,
+        b"",
+        b"",
+        b"0\n1\n3 0\n",
+        b"",
+        b"",
+        b"",
+    ];
 
     let mut seeds = Vec::new();
     for flags in [MENDED, MENDED | CLEAN] {
         let mut seed = vec![flags];
-        parts.iter().for_each(|part| walser_fuzz::put_part(&mut seed, part));
+        parts
+            .iter()
+            .for_each(|part| walser_fuzz::put_part(&mut seed, part));
         seeds.push(seed);
         let mut two = vec![flags];
         let second = walser_fuzz::sample_batch(Codec::Gzip, 4);

@@ -24,17 +24,26 @@ fn check(data: &[u8]) {
     drop(dir);
     let mut content = Vec::new();
     for sequence in 1..4 {
-        content.extend(reread::journal_entry(directory_id, sequence, walser_fuzz::part(&mut data)));
+        content.extend(reread::journal_entry(
+            directory_id,
+            sequence,
+            walser_fuzz::part(&mut data),
+        ));
     }
     content.extend(walser_fuzz::part(&mut data));
     let disk: &dyn Disk = &*env.disk;
     let path = directory.join("journal/0000.journal");
-    let file = disk.open(&path, OpenMode::Create).expect("the directory is there");
-    file.write_all_at(&[IoSlice::new(&content)], 0).expect("the simulated disk is never full");
+    let file = disk
+        .open(&path, OpenMode::Create)
+        .expect("the directory is there");
+    file.write_all_at(&[IoSlice::new(&content)], 0)
+        .expect("the simulated disk is never full");
     assert!(dump::open(disk, &path).expect("it is there").count() <= content.len() + 1);
     let _ = disk.remove_file(&directory.join("journal/start"));
 
-    let Ok(dir) = LogDir::open(&env, directory, 1) else { return };
+    let Ok(dir) = LogDir::open(&env, directory, 1) else {
+        return;
+    };
     let open = |dir: &LogDir| {
         let log = dir.open_log("t", 0, TOPIC, LogConfig::default()).ok()?;
         Some((log.log_start(), log.log_end()))
@@ -57,7 +66,11 @@ fn body(batch: &[u8]) -> Vec<u8> {
     body.extend(5_u32.to_be_bytes());
     body.extend(0_i64.to_be_bytes());
     body.extend(0_u32.to_be_bytes());
-    body.extend(u32::try_from(batch.len()).expect("it is small").to_be_bytes());
+    body.extend(
+        u32::try_from(batch.len())
+            .expect("it is small")
+            .to_be_bytes(),
+    );
     body.extend(batch);
     body
 }
@@ -69,14 +82,19 @@ fn seeds() -> Vec<Vec<u8>> {
     forget.extend(i64::MAX.to_be_bytes());
 
     let batch = walser_fuzz::sample_batch(Codec::None, 0);
-    [[body(&batch), Vec::new(), Vec::new()], [body(&batch), forget, body(&batch)]]
-        .map(|bodies| {
-            let mut seed = Vec::new();
-            bodies.iter().for_each(|body| walser_fuzz::put_part(&mut seed, body));
-            walser_fuzz::put_part(&mut seed, b"rest");
-            seed
-        })
-        .to_vec()
+    [
+        [body(&batch), Vec::new(), Vec::new()],
+        [body(&batch), forget, body(&batch)],
+    ]
+    .map(|bodies| {
+        let mut seed = Vec::new();
+        bodies
+            .iter()
+            .for_each(|body| walser_fuzz::put_part(&mut seed, body));
+        walser_fuzz::put_part(&mut seed, b"rest");
+        seed
+    })
+    .to_vec()
 }
 
 walser_fuzz::target!(check, seeds);

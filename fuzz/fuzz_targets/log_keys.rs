@@ -33,12 +33,20 @@ fn check(data: &[u8]) {
     }
 
     let disk = Sim::new(1).env().disk;
-    disk.create_dir_all(Path::new("/d")).expect("a new directory");
+    disk.create_dir_all(Path::new("/d"))
+        .expect("a new directory");
     let paths = ["/d/a.keys", "/d/b.keys", "/d/c.keys"].map(Path::new);
-    let [given, first, second] =
-        paths.map(|path| disk.open(path, OpenMode::Create).expect("the directory is there"));
-    given.write_all_at(&[IoSlice::new(&bytes)], 0).expect("the simulated disk is never full");
-    assert_eq!(dump::open(&*disk, paths[0]).expect("it is there").count(), 1);
+    let [given, first, second] = paths.map(|path| {
+        disk.open(path, OpenMode::Create)
+            .expect("the directory is there")
+    });
+    given
+        .write_all_at(&[IoSlice::new(&bytes)], 0)
+        .expect("the simulated disk is never full");
+    assert_eq!(
+        dump::open(&*disk, paths[0]).expect("it is there").count(),
+        1
+    );
 
     let limit = 16 * data.len() + (64 << 10);
     if walser_fuzz::within(limit, || reread::keys(&*given, &*first)).is_some() {
@@ -53,8 +61,13 @@ fn seeds() -> Vec<Vec<u8>> {
     let seed = |count: u32| {
         let env = Sim::new(1).env();
         let dir = LogDir::open(&env, Path::new("/data"), 1).expect("a new directory");
-        let config = LogConfig { key_index: Some(&[]), ..LogConfig::default() };
-        let log = dir.open_log("t", 0, Uuid::from_u128(77), config).expect("a new log");
+        let config = LogConfig {
+            key_index: Some(&[]),
+            ..LogConfig::default()
+        };
+        let log = dir
+            .open_log("t", 0, Uuid::from_u128(77), config)
+            .expect("a new log");
         let mut batch = BatchBuilder::new(Codec::None);
         let value = vec![0; 70_000 / count as usize];
         for number in 0..count {
@@ -64,9 +77,16 @@ fn seeds() -> Vec<Vec<u8>> {
         let batch = batch.build().expect("a valid batch");
         log.append_as_leader(&batch, LeaderEpoch(0), AppendOrigin::Client)
             .expect("the log takes it");
-        log.index_keys(&Unthrottled).expect("the simulated disk works");
-        let path = log.dir().join(names::keys_file(&(log.log_start()..log.log_end())));
-        [vec![1], env.disk.read(&path, u64::MAX).expect("the run is there")].concat()
+        log.index_keys(&Unthrottled)
+            .expect("the simulated disk works");
+        let path = log
+            .dir()
+            .join(names::keys_file(&(log.log_start()..log.log_end())));
+        [
+            vec![1],
+            env.disk.read(&path, u64::MAX).expect("the run is there"),
+        ]
+        .concat()
     };
     vec![seed(3), seed(1030)]
 }

@@ -16,7 +16,9 @@ fn check(data: &[u8]) {
     let mut rest = data;
     let [which] = walser_fuzz::number(&mut rest);
     match which % 6 {
-        0 => stable(rest, |bytes| Some(LeaderEpochCache::decode(bytes)?.encode())),
+        0 => stable(rest, |bytes| {
+            Some(LeaderEpochCache::decode(bytes)?.encode())
+        }),
         1 => stable(rest, reread::checkpoint),
         2 => stable(rest, reread::partition_metadata),
         4 => {
@@ -46,7 +48,12 @@ fn file_names(name: &str) {
     if let Some(id) = names::parse_id(name) {
         assert_eq!(names::format_id(id), name);
     }
-    assert!(names::renamed_dir(name, "0123", names::STRAY_DIR).chars().count() <= 255);
+    assert!(
+        names::renamed_dir(name, "0123", names::STRAY_DIR)
+            .chars()
+            .count()
+            <= 255
+    );
 }
 
 fn seeds() -> Vec<Vec<u8>> {

@@ -14,7 +14,9 @@ fn check(data: &[u8]) {
     segment.extend(crc32c(fields).to_be_bytes());
     while !rest.is_empty() {
         let body = walser_fuzz::part(&mut rest);
-        let len = u32::try_from(body.len()).expect("a short part").to_be_bytes();
+        let len = u32::try_from(body.len())
+            .expect("a short part")
+            .to_be_bytes();
         segment.extend(b"WMFR");
         segment.extend(len);
         segment.extend(crc32c_parts(&[&len, body]).to_be_bytes());

@@ -19,9 +19,13 @@ fn check(data: &[u8]) {
         records.push(record);
     }
 
-    let Ok((image, _)) = Image::default().try_apply(&records) else { return };
+    let Ok((image, _)) = Image::default().try_apply(&records) else {
+        return;
+    };
     let written = image.to_records();
-    let (again, _) = Image::default().try_apply(&written).expect("it is an image");
+    let (again, _) = Image::default()
+        .try_apply(&written)
+        .expect("it is an image");
     assert_eq!(again.to_records(), written);
 }
 
@@ -29,8 +33,14 @@ fn seeds() -> Vec<Vec<u8>> {
     let id = "AAAAAAAAAAAAAAAAAAAATQ".parse::<TopicId>().expect("an id");
     let key = "retention.ms".to_owned();
     let records = [
-        MetadataRecord::ClusterId { id: "cluster".to_owned() },
-        MetadataRecord::Topic { id, name: "orders".to_owned(), internal: false },
+        MetadataRecord::ClusterId {
+            id: "cluster".to_owned(),
+        },
+        MetadataRecord::Topic {
+            id,
+            name: "orders".to_owned(),
+            internal: false,
+        },
         MetadataRecord::Partition {
             topic: id,
             partition: 0,

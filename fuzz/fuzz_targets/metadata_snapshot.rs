@@ -9,8 +9,11 @@ fn check(data: &[u8]) {
     let [which] = walser_fuzz::number(&mut rest);
     let mut bytes = rest.to_vec();
     bytes.extend(records::crc::crc32c(rest).to_be_bytes());
-    let round_trip =
-        [round_trip::snapshot, round_trip::vote, round_trip::incarnation][usize::from(which % 3)];
+    let round_trip = [
+        round_trip::snapshot,
+        round_trip::vote,
+        round_trip::incarnation,
+    ][usize::from(which % 3)];
     if let Ok(once) = round_trip(&bytes) {
         assert_eq!(round_trip(&once).as_ref(), Ok(&once));
     }

@@ -24,7 +24,11 @@ pub struct Accounts {
 
 impl Accounts {
     fn check_name(name: &str) -> Result<(), &'static str> {
-        if name.is_empty() { Err("it is empty") } else { Ok(()) }
+        if name.is_empty() {
+            Err("it is empty")
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -42,11 +46,18 @@ impl mqtt::mosquitto::Files for Same<'_> {
 }
 
 fn check(data: &[u8]) {
-    assert_ne!(header::parse(data), Some(header::ParsedHeader::Incomplete(0)));
-    let Ok(text) = std::str::from_utf8(data) else { return };
+    assert_ne!(
+        header::parse(data),
+        Some(header::ParsedHeader::Incomplete(0))
+    );
+    let Ok(text) = std::str::from_utf8(data) else {
+        return;
+    };
     drop(Credential::from_rabbitmq_hash(text, None));
     for config in [text, "password_file a", "acl_file a"] {
-        let Ok(it) = mqtt::mosquitto::translate(config, &mut Same(text)) else { continue };
+        let Ok(it) = mqtt::mosquitto::translate(config, &mut Same(text)) else {
+            continue;
+        };
         let is_short =
             |it: &Acl| it.name.len().max(it.principal.len()) < access::limits::NAME_BYTES_MAX;
         for rule in it.accounts.rules.into_iter().filter(is_short) {

@@ -11,7 +11,11 @@ use mqtt::limits;
 extern crate self as gateway;
 
 #[path = "../../crates/protocols/mqtt/src"]
-#[allow(dead_code, unfulfilled_lint_expectations, reason = "the target uses a part of the crate")]
+#[allow(
+    dead_code,
+    unfulfilled_lint_expectations,
+    reason = "the target uses a part of the crate"
+)]
 mod mqtt {
     pub mod codec;
     pub mod limits;
@@ -98,7 +102,10 @@ fn survives(message: &machine::Message, version: Version) {
     };
     assert!(encode::publish(
         &mut out,
-        Recipient { version, packet_bytes_max: usize::MAX },
+        Recipient {
+            version,
+            packet_bytes_max: usize::MAX
+        },
         &outgoing
     ));
     out.extend_from_slice(&message.payload);
@@ -117,7 +124,9 @@ fn seeds() -> Vec<Vec<u8>> {
         (0x50, b"\0\x01\x80\x04\x1f\0\x01x"),
         (0xE0, b"\x04\x05\x11\0\0\0\x01"),
     ];
-    packets.map(|(first, body)| [&[first, body.len() as u8], body].concat()).into()
+    packets
+        .map(|(first, body)| [&[first, body.len() as u8], body].concat())
+        .into()
 }
 
 walser_fuzz::target!(check, seeds);

@@ -18,12 +18,25 @@ fn check(mut data: &[u8]) {
         data = &data[len..];
         match op {
             NatsOp::Subscribe { filter, .. } if subjects::is_valid_filter(filter) => {
-                router.insert(filter, None, Peer { node: 1, id: filters.len() as u64 }, ());
+                router.insert(
+                    filter,
+                    None,
+                    Peer {
+                        node: 1,
+                        id: filters.len() as u64,
+                    },
+                    (),
+                );
                 filters.push(filter);
             }
             NatsOp::Publish(message) if subjects::is_valid_subject(message.subject) => {
-                let matching = filters.iter().filter(|it| subjects::matches(it, message.subject));
-                assert_eq!(router.select(message.subject).ungrouped().count(), matching.count());
+                let matching = filters
+                    .iter()
+                    .filter(|it| subjects::matches(it, message.subject));
+                assert_eq!(
+                    router.select(message.subject).ungrouped().count(),
+                    matching.count()
+                );
                 survives(Message {
                     headers: &headers::without_reserved(message.headers),
                     ..message
@@ -40,7 +53,10 @@ fn survives(message: Message<'_>) {
     codec::put_message(&mut out, Some(b"1"), &message);
     assert_eq!(
         codec::parse(&out, usize::MAX),
-        Ok(ParseOutcome::Complete(NatsOp::Deliver(b"1", message), out.len()))
+        Ok(ParseOutcome::Complete(
+            NatsOp::Deliver(b"1", message),
+            out.len()
+        ))
     );
 }
 

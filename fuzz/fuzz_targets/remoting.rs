@@ -17,15 +17,23 @@ mod remoting {
 const BODY_BYTES_MAX: usize = 64 << 10;
 
 fn check(data: &[u8]) {
-    let Some(request) = frame::decode(Bytes::copy_from_slice(data)) else { return };
+    let Some(request) = frame::decode(Bytes::copy_from_slice(data)) else {
+        return;
+    };
     for (name, value) in request.fields.iter() {
         let mut out = Vec::new();
-        Frame { remark: name.to_owned(), ..Frame::default() }
-            .with("name", value)
-            .answer(request.head, &mut out);
+        Frame {
+            remark: name.to_owned(),
+            ..Frame::default()
+        }
+        .with("name", value)
+        .answer(request.head, &mut out);
         assert_eq!(frame::frame_len(&out), Some(out.len()));
         assert_eq!(
-            frame::decode(out.into()).expect("its own frame").fields.get("name"),
+            frame::decode(out.into())
+                .expect("its own frame")
+                .fields
+                .get("name"),
             Some(value)
         );
         assert!(wire::properties(value).all(|(name, value)| !name.contains(['\u{1}', '\u{2}']) && !value.contains('\u{2}')));
@@ -54,14 +62,21 @@ fn seeds() -> Vec<Vec<u8>> {
         (0x201, pack(records::Codec::Zstd)),
     ];
     let send = |(flag, body)| {
-        Frame { body, ..Frame::new(310) }
-            .with("f", flag)
-            .with("i", "TAGS\u{1}a\u{2}")
-            .notice()
-            .to_vec()
+        Frame {
+            body,
+            ..Frame::new(310)
+        }
+        .with("f", flag)
+        .with("i", "TAGS\u{1}a\u{2}")
+        .notice()
+        .to_vec()
     };
     let binary = b"\0\0\0\x21\x01\0\0\x1d\x01\x36\0\0\0\0\0\0\x07\0\0\0\0\0\0\0\0\0\0\0\x08\0\x01f\0\0\0\x010";
-    bodies.into_iter().map(send).chain([binary.to_vec()]).collect()
+    bodies
+        .into_iter()
+        .map(send)
+        .chain([binary.to_vec()])
+        .collect()
 }
 
 walser_fuzz::target!(check, seeds);

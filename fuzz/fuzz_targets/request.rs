@@ -8,7 +8,9 @@ use wire::{ApiKey, Message};
 
 fn check(data: &[u8]) {
     let mut message = Bytes::copy_from_slice(data);
-    let Ok(header) = frame::decode_request_header(&mut message) else { return };
+    let Ok(header) = frame::decode_request_header(&mut message) else {
+        return;
+    };
     macro_rules! each {
         ($($module:ident, $api:ident, $request:ident, $response:ident;)*) => {
             #[allow(unreachable_patterns, reason = "until every API has its structs")]

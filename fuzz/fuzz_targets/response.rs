@@ -10,7 +10,9 @@ fn check(data: &[u8]) {
     let mut data = data;
     let key = i16::from_be_bytes(walser_fuzz::number(&mut data));
     let version = i16::from_be_bytes(walser_fuzz::number(&mut data));
-    let Some(key) = ApiKey::from_number(key) else { return };
+    let Some(key) = ApiKey::from_number(key) else {
+        return;
+    };
     let mut message = Bytes::copy_from_slice(data);
     if frame::decode_response_header(&mut message, key, version).is_err() {
         return;

@@ -16,17 +16,25 @@ fn check(mut data: &[u8]) {
     let [format] = number(&mut data);
     let format = FORMATS[usize::from(format) % FORMATS.len()];
     let [text, import, version] = [(); 3].map(|()| String::from_utf8_lossy(part(&mut data)));
-    let import =
-        (!import.is_empty()).then(|| Import { name: IMPORT.to_owned(), text: import.into_owned() });
+    let import = (!import.is_empty()).then(|| Import {
+        name: IMPORT.to_owned(),
+        text: import.into_owned(),
+    });
     let parse = |text: &str| Schema::parse(format, text, import.as_slice());
     let Ok(schema) = parse(&text) else { return };
     let stored = parse(&schema.text()).expect("the stored text parses");
-    assert_eq!((stored.text(), stored.identity()), (schema.text(), schema.identity()));
+    assert_eq!(
+        (stored.text(), stored.identity()),
+        (schema.text(), schema.identity())
+    );
 
     parse(&schema.normalized()).expect("the normalized text parses");
     if let Ok(breaks) = schema.incompatibilities(&stored, &mut WorkBudget::default()) {
         // A field whose alias names its neighbour is the one thing that Avro cannot read from itself.
-        assert!(breaks.iter().all(|it| it.rule == "AMBIGUOUS_FIELD_ALIAS"), "{breaks:?}");
+        assert!(
+            breaks.iter().all(|it| it.rule == "AMBIGUOUS_FIELD_ALIAS"),
+            "{breaks:?}"
+        );
     }
     if let Ok(version) = parse(&version) {
         _ = schema.incompatibilities(&version, &mut WorkBudget::default());
@@ -36,7 +44,9 @@ fn check(mut data: &[u8]) {
     if let Ok(row) = within(DECODED_BYTES_MAX, || schema.decode_row(data)) {
         assert_eq!(
             row.len(),
-            schema.columns(schema.table_index(data).expect("a row has a table")).len()
+            schema
+                .columns(schema.table_index(data).expect("a row has a table"))
+                .len()
         );
     }
 
@@ -74,14 +84,25 @@ const SAMPLES: [[&str; 3]; 3] = [
 fn seeds() -> Vec<Vec<u8>> {
     let mut seeds = Vec::new();
     for (number, (format, [text, import, value])) in (0..).zip(FORMATS.into_iter().zip(SAMPLES)) {
-        let imports = [Import { name: IMPORT.to_owned(), text: import.to_owned() }];
+        let imports = [Import {
+            name: IMPORT.to_owned(),
+            text: import.to_owned(),
+        }];
         let schema = Schema::parse(format, text, &imports).expect("the sample is a schema");
         let json = serde_json::from_str(value).expect("the value is JSON");
         let payload = schema.encode(&json, None).expect("the value fits");
-        let other_form = schema.descriptor_base64().unwrap_or_else(|| schema.normalized());
-        for (first, rest) in [(text, value.as_bytes()), (text, &payload), (&other_form, &payload)] {
+        let other_form = schema
+            .descriptor_base64()
+            .unwrap_or_else(|| schema.normalized());
+        for (first, rest) in [
+            (text, value.as_bytes()),
+            (text, &payload),
+            (&other_form, &payload),
+        ] {
             let mut seed = vec![number];
-            [first, import, text].iter().for_each(|it| put_part(&mut seed, it.as_bytes()));
+            [first, import, text]
+                .iter()
+                .for_each(|it| put_part(&mut seed, it.as_bytes()));
             seeds.push([&seed, rest].concat());
         }
     }

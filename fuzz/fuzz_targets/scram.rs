@@ -5,14 +5,21 @@ use access::scram::ScramClientFirst;
 use access::{Credential, ScramHash, Secret};
 
 fn check(data: &[u8]) {
-    let Some((first, last)) = std::str::from_utf8(data).ok().and_then(|it| it.split_once('\n'))
+    let Some((first, last)) = std::str::from_utf8(data)
+        .ok()
+        .and_then(|it| it.split_once('\n'))
     else {
         return;
     };
-    let Some(hello) = ScramClientFirst::parse(first) else { return };
+    let Some(hello) = ScramClientFirst::parse(first) else {
+        return;
+    };
     assert_eq!(hello.message(), first);
     let credential = Credential::new(ScramHash::Sha256, &Secret::new("unknown"), b"salt", 4096);
-    assert_eq!(hello.verify(ScramHash::Sha256, &credential, "own", last), None);
+    assert_eq!(
+        hello.verify(ScramHash::Sha256, &credential, "own", last),
+        None
+    );
 }
 
 fn seeds() -> Vec<Vec<u8>> {

@@ -6,12 +6,19 @@ use forms::{json, time};
 
 fn check(data: &[u8]) {
     assert!(json::unescape(data).is_none_or(|plain| plain.len() <= data.len()));
-    let Ok(text) = std::str::from_utf8(data) else { return };
+    let Ok(text) = std::str::from_utf8(data) else {
+        return;
+    };
     assert!(time::parse_query_time(text).unwrap_or(0) >= 0);
-    let Ok(draft) = serde_json::from_str::<RecordInput>(text) else { return };
+    let Ok(draft) = serde_json::from_str::<RecordInput>(text) else {
+        return;
+    };
     let compact: RecordInput = serde_json::from_str(&json::compact(text)).expect("still a record");
     assert_eq!(compact.headers.iter().count(), draft.headers.iter().count());
-    assert_eq!((compact.partition, compact.timestamp), (draft.partition, draft.timestamp));
+    assert_eq!(
+        (compact.partition, compact.timestamp),
+        (draft.partition, draft.timestamp)
+    );
 }
 
 fn seeds() -> Vec<Vec<u8>> {

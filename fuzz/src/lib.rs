@@ -33,7 +33,9 @@ macro_rules! target {
 
 /// Writes the seeds and exits, if the variable is set.
 pub fn write_seeds(seeds: fn() -> Vec<Vec<u8>>) {
-    let Some(directory) = std::env::var_os(SEEDS_VARIABLE) else { return };
+    let Some(directory) = std::env::var_os(SEEDS_VARIABLE) else {
+        return;
+    };
     let directory = std::path::PathBuf::from(directory);
     for (number, seed) in seeds().into_iter().enumerate() {
         let path = directory.join(format!("seed-{number:04}"));
@@ -97,7 +99,11 @@ pub fn message<M: Message>(bytes: &Bytes, version: i16) {
     let message = match decoded {
         Ok(message) => message,
         Err(error) => {
-            assert_eq!(rest.len(), len, "{name} {version}: a failed decoding consumed bytes");
+            assert_eq!(
+                rest.len(),
+                len,
+                "{name} {version}: a failed decoding consumed bytes"
+            );
             assert!(!error.to_string().is_empty());
             return;
         }
@@ -109,7 +115,11 @@ pub fn message<M: Message>(bytes: &Bytes, version: i16) {
             .unwrap_or_else(|error| panic!("{name} {version}: decoded but not encoded: {error}"));
         let bytes = encoded.to_bytes().expect("nothing external was decoded");
         let measured = message.measure(version).expect("it was encoded").total();
-        assert_eq!(measured, bytes.len(), "{name} {version}: measured and written");
+        assert_eq!(
+            measured,
+            bytes.len(),
+            "{name} {version}: measured and written"
+        );
         bytes
     };
 
@@ -126,9 +136,16 @@ pub fn samples<M: Message + Generate>() -> Vec<(i16, M)> {
     versions.dedup();
     let sample = |number| {
         let version = M::version(number).expect("a version of the message");
-        let size = |message: &M| message.measure(number).map_or(usize::MAX, |size| size.total());
+        let size = |message: &M| {
+            message
+                .measure(number)
+                .map_or(usize::MAX, |size| size.total())
+        };
         let messages = (0..8).map(|seed| M::generate(&mut Dice::new(seed), version));
-        let shortest = messages.filter(|one| size(one) > 16).min_by_key(size).unwrap_or_default();
+        let shortest = messages
+            .filter(|one| size(one) > 16)
+            .min_by_key(size)
+            .unwrap_or_default();
         (number, shortest)
     };
     versions.into_iter().map(sample).collect()
@@ -180,7 +197,17 @@ pub fn sample_batch(codec: records::Codec, base: i64) -> Vec<u8> {
         .base_offset(Offset(base))
         .leader_epoch(LeaderEpoch(3))
         .producer(ProducerId(7), ProducerEpoch(1), 0);
-    builder.push(Timestamp(1_000), Some(b"key"), Some(b"valuevaluevalue"), &[]);
-    builder.push(Timestamp(2_000), None, Some(b"v"), &[("name", Some(b"value"))]);
+    builder.push(
+        Timestamp(1_000),
+        Some(b"key"),
+        Some(b"valuevaluevalue"),
+        &[],
+    );
+    builder.push(
+        Timestamp(2_000),
+        None,
+        Some(b"v"),
+        &[("name", Some(b"value"))],
+    );
     builder.build().expect("a small batch").to_vec()
 }

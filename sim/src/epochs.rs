@@ -22,7 +22,9 @@ static EPOCHS_BY_NODE: Mutex<BTreeMap<usize, ObservedEpochs>> = Mutex::new(BTree
 
 /// Records the broker epochs of the nodes `1..=node_count`, from the metadata of the main cluster's running nodes. A stopped node can be left out, because it catches up on metadata before it serves.
 pub(crate) fn observe(hosts: &BTreeMap<usize, Host>, node_count: usize) {
-    let hosts = hosts.iter().filter(|(node, _)| Site::of(**node) == Site::Main);
+    let hosts = hosts
+        .iter()
+        .filter(|(node, _)| Site::of(**node) == Site::Main);
     let images =
         Vec::from_iter(hosts.filter_map(|(node, host)| Some((*node, host.gateway()?.image()))));
 
@@ -31,18 +33,31 @@ pub(crate) fn observe(hosts: &BTreeMap<usize, Host>, node_count: usize) {
         let id = NodeId(i32::try_from(node).unwrap_or(i32::MAX));
         let ObservedEpochs { oldest, newest } = epochs.entry(node).or_default();
         let peer_images = images.iter().filter(|(other, _)| *other != node);
-        *oldest = peer_images.map(|(_, image)| image.node_epoch(id)).min().unwrap_or_default();
-        *newest =
-            images.iter().map(|(_, image)| image.node_epoch(id)).fold(*newest, NodeEpoch::max);
+        *oldest = peer_images
+            .map(|(_, image)| image.node_epoch(id))
+            .min()
+            .unwrap_or_default();
+        *newest = images
+            .iter()
+            .map(|(_, image)| image.node_epoch(id))
+            .fold(*newest, NodeEpoch::max);
     }
 }
 
 /// No connection to `node` has begun in a later epoch than this.
 pub(crate) fn newest_epoch(node: usize) -> NodeEpoch {
-    EPOCHS_BY_NODE.lock().get(&node).map(|epochs| epochs.newest).unwrap_or_default()
+    EPOCHS_BY_NODE
+        .lock()
+        .get(&node)
+        .map(|epochs| epochs.newest)
+        .unwrap_or_default()
 }
 
 /// All other nodes know this epoch of `node`, or a later one.
 pub(crate) fn epoch_known_to_all(node: usize) -> NodeEpoch {
-    EPOCHS_BY_NODE.lock().get(&node).map(|epochs| epochs.oldest).unwrap_or_default()
+    EPOCHS_BY_NODE
+        .lock()
+        .get(&node)
+        .map(|epochs| epochs.oldest)
+        .unwrap_or_default()
 }

@@ -30,7 +30,10 @@ impl FaultInjector {
     pub(crate) fn new(world: &mut World) -> FaultInjector {
         let enabled_kinds = world.plan.faults.clone();
         if enabled_kinds.contains(&FaultKind::Restore) {
-            world.hosts.values_mut().for_each(crate::host::Host::take_snapshot);
+            world
+                .hosts
+                .values_mut()
+                .for_each(crate::host::Host::take_snapshot);
         }
 
         let interval_ms_max = world.plan.faulty_time.as_secs() * random::pick(&[50, 100, 200, 400]);
@@ -103,7 +106,9 @@ impl FaultInjector {
         if !targets.is_empty() {
             history::increment("faults");
         }
-        targets.into_iter().try_for_each(|node| self.inject(world, kind, node))
+        targets
+            .into_iter()
+            .try_for_each(|node| self.inject(world, kind, node))
     }
 
     /// Injects a fault on one node, for a random duration. For a rollback of the disk, it runs the simulation until the node is in sync again, so that no other fault begins meanwhile.
@@ -127,9 +132,13 @@ impl FaultInjector {
             ]),
         );
         // The isolation has to last until the node is fenced.
-        let duration =
-            if kind == FaultKind::HeldRequests { random::millis(2_500..=6_000) } else { duration };
-        self.active_faults.push(ActiveFault::begin(world, kind, node, duration)?);
+        let duration = if kind == FaultKind::HeldRequests {
+            random::millis(2_500..=6_000)
+        } else {
+            duration
+        };
+        self.active_faults
+            .push(ActiveFault::begin(world, kind, node, duration)?);
 
         if kind == FaultKind::Restore {
             let is_noticeable = world.now() >= self.snapshots_taken_at + NOTICEABLE_ROLLBACK;
@@ -164,6 +173,9 @@ impl FaultInjector {
 
         let clashes =
             |other: FaultKind| other == kind || (other.ends_process() && kind.ends_process());
-        !self.active_faults.iter().any(|fault| fault.node == node && clashes(fault.kind))
+        !self
+            .active_faults
+            .iter()
+            .any(|fault| fault.node == node && clashes(fault.kind))
     }
 }

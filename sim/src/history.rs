@@ -30,7 +30,10 @@ const COUNTED_LOG_LINES: &[(&str, &str)] = &[
     ("elections", "stands for election"),
     ("replays", "journal replayed"),
     ("takeovers", "others take over its partitions"),
-    ("truncations", "removed records that the leader does not have"),
+    (
+        "truncations",
+        "removed records that the leader does not have",
+    ),
 ];
 
 /// Counters of rare code paths that log nothing, each with parts of the name that a file gets there.
@@ -76,8 +79,13 @@ pub(crate) fn init(output: Output) {
     HISTORY.lock().is_printed = output == Output::History;
 
     let filter = std::env::var("WALSER_LOG").unwrap_or_else(|_| "info".to_owned());
-    let filter: Targets = format!("openraft=off,{filter}").parse().expect("WALSER_LOG is a filter");
-    tracing_subscriber::registry().with(filter).with(LogCapture).init();
+    let filter: Targets = format!("openraft=off,{filter}")
+        .parse()
+        .expect("WALSER_LOG is a filter");
+    tracing_subscriber::registry()
+        .with(filter)
+        .with(LogCapture)
+        .init();
 
     let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
@@ -88,7 +96,12 @@ pub(crate) fn init(output: Output) {
 
 /// Prints the result of the simulation as the last line, and ends the process. A run that has passed also prints its counters, and the hash that shows whether two runs of a seed were the same.
 pub(crate) fn exit_with(verdict: Result<()>) -> ! {
-    let History { now, hash, counters, .. } = &*HISTORY.lock();
+    let History {
+        now,
+        hash,
+        counters,
+        ..
+    } = &*HISTORY.lock();
     if let Err(error) = verdict {
         print(&format!(
             "failed at {:.3} s: {}",
@@ -98,7 +111,11 @@ pub(crate) fn exit_with(verdict: Result<()>) -> ! {
         std::process::exit(1);
     }
 
-    let counts = Vec::from_iter(counters.iter().map(|(name, count)| format!("{name}={count}")));
+    let counts = Vec::from_iter(
+        counters
+            .iter()
+            .map(|(name, count)| format!("{name}={count}")),
+    );
     print(&format!(
         "passed with hash {:016x}: seconds={} {}",
         hash.finish(),
@@ -121,7 +138,12 @@ pub(crate) fn running_host() -> usize {
 
 /// Prints a line with the virtual time and the running host, if the history is printed.
 pub(crate) fn log(line: &str) {
-    let History { is_printed, now, host, .. } = *HISTORY.lock();
+    let History {
+        is_printed,
+        now,
+        host,
+        ..
+    } = *HISTORY.lock();
     if is_printed {
         print(&format!("{:8.3} {host} {line}", now.as_secs_f64()));
     }
@@ -151,8 +173,9 @@ pub(crate) fn take_error() -> Option<String> {
 pub(crate) fn record_rename(path: &Path) {
     let path = path.to_string_lossy();
     tracing::trace!("{path} is in place");
-    if let Some((name, _)) =
-        COUNTED_FILE_NAMES.iter().find(|(_, parts)| parts.iter().all(|part| path.contains(part)))
+    if let Some((name, _)) = COUNTED_FILE_NAMES
+        .iter()
+        .find(|(_, parts)| parts.iter().all(|part| path.contains(part)))
     {
         increment(name);
     }
@@ -185,11 +208,18 @@ impl<S: Subscriber> Layer<S> for LogCapture {
         });
         log(&line);
 
-        if let Some((counter, _)) = COUNTED_LOG_LINES.iter().find(|(_, text)| line.contains(text)) {
+        if let Some((counter, _)) = COUNTED_LOG_LINES
+            .iter()
+            .find(|(_, text)| line.contains(text))
+        {
             increment(counter);
         }
         if level == Level::ERROR
-            && !HISTORY.lock().expected_errors.iter().any(|text| line.contains(text))
+            && !HISTORY
+                .lock()
+                .expected_errors
+                .iter()
+                .any(|text| line.contains(text))
         {
             let error = &mut HISTORY.lock().error;
             // The first error is kept, unless a later one reports lost data.

@@ -35,7 +35,10 @@ pub(crate) struct Process {
 impl Process {
     /// Creates a simulated process, with a paused single-threaded runtime, a network of its own and seeded random numbers.
     pub(crate) fn new(clock: Arc<dyn Clock>, disk: Arc<dyn Disk>) -> Result<Process> {
-        let runtime = Builder::new_current_thread().enable_time().start_paused(true).build()?;
+        let runtime = Builder::new_current_thread()
+            .enable_time()
+            .start_paused(true)
+            .build()?;
         let net = Arc::new(SimNet::default());
         let now = clock.monotonic();
 
@@ -46,7 +49,12 @@ impl Process {
             random: Arc::new(SimRandom::new(random::next_u64())),
             supervisor: Supervisor::default(),
         };
-        Ok(Process { runtime, net, env, now })
+        Ok(Process {
+            runtime,
+            net,
+            env,
+            now,
+        })
     }
 
     /// Runs all tasks and timers that are due up to the virtual time `now`. The time since the last tick passes in one jump.
@@ -113,7 +121,10 @@ pub(crate) enum ProcessEnd {
 impl Host {
     pub(crate) fn new(global_clock: &Arc<SimClock>, config: BrokerConfig) -> Host {
         Host {
-            clock: Arc::new(HostClock { global: global_clock.clone(), skew_ms: AtomicI64::new(0) }),
+            clock: Arc::new(HostClock {
+                global: global_clock.clone(),
+                skew_ms: AtomicI64::new(0),
+            }),
             disk: SimDisk::with_clock(global_clock.clone()),
             process: None,
             is_frozen: false,
@@ -131,12 +142,21 @@ impl Host {
 
     /// Starts the broker, and returns its network.
     pub(crate) fn start(&mut self, shared_volume: Arc<SharedVolume>) -> Result<Arc<SimNet>> {
-        let mounts = Mounts { local: self.disk.for_new_process(), shared: shared_volume };
+        let mounts = Mounts {
+            local: self.disk.for_new_process(),
+            shared: shared_volume,
+        };
         let process = Process::new(self.clock.clone(), Arc::new(mounts))?;
 
         let broker = self.broker.clone();
-        let serving = Box::pin(serve(process.env.clone(), self.config.clone(), broker.clone()));
-        process.runtime.spawn(async move { _ = broker.exit.set(serving.await) });
+        let serving = Box::pin(serve(
+            process.env.clone(),
+            self.config.clone(),
+            broker.clone(),
+        ));
+        process
+            .runtime
+            .spawn(async move { _ = broker.exit.set(serving.await) });
         Ok(self.process.insert(process).net.clone())
     }
 
@@ -188,7 +208,10 @@ impl Host {
     }
 
     pub(crate) fn cut_power(&mut self) {
-        self.kill(random::pick(&[CrashLoss::Everything, CrashLoss::Random(random::next_u64())]));
+        self.kill(random::pick(&[
+            CrashLoss::Everything,
+            CrashLoss::Random(random::next_u64()),
+        ]));
         self.disk.drop_page_cache();
     }
 
@@ -204,7 +227,11 @@ impl Host {
 
         while let Some(directory) = directories.pop() {
             for entry in self.disk.read_dir(&directory)? {
-                let list = if entry.is_dir { &mut directories } else { &mut files };
+                let list = if entry.is_dir {
+                    &mut directories
+                } else {
+                    &mut files
+                };
                 list.push(directory.join(entry.name));
             }
         }
@@ -216,7 +243,9 @@ impl Host {
     }
 
     pub(crate) fn take_snapshot(&mut self) {
-        self.snapshot.insert(self.disk.duplicate()).crash(CrashLoss::Random(random::next_u64()));
+        self.snapshot
+            .insert(self.disk.duplicate())
+            .crash(CrashLoss::Random(random::next_u64()));
     }
 
     /// Rolls back the disk of a host that does not run.
@@ -229,7 +258,9 @@ impl Host {
 
 /// Runs a broker as `walser start` does, until it fails or its host requests a shutdown.
 async fn serve(env: Env, config: BrokerConfig, state: Arc<BrokerState>) -> Result<(), StartError> {
-    let Some(running) = serve_on(env, config, state.stop.notified()).await? else { return Ok(()) };
+    let Some(running) = serve_on(env, config, state.stop.notified()).await? else {
+        return Ok(());
+    };
     history::log("the node is ready");
     _ = state.gateway.set(running.gateway().clone());
 

@@ -31,7 +31,11 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() {
     let prints_history = std::env::args().any(|argument| argument == "--history");
-    history::init(if prints_history { Output::History } else { Output::Verdict });
+    history::init(if prints_history {
+        Output::History
+    } else {
+        Output::Verdict
+    });
     history::exit_with(run());
 }
 
@@ -58,7 +62,10 @@ fn run() -> Result<()> {
 
     // Dropping the world would run destructors whose errors hide the verdict.
     let world = Box::leak(Box::new(World::new(plan)?));
-    world.plan.initial_nodes().try_for_each(|node| world.add_node(node))?;
+    world
+        .plan
+        .initial_nodes()
+        .try_for_each(|node| world.add_node(node))?;
     world.run_until("the cluster has formed", replicas::check_in_sync)?;
     let clients = workloads::start(world);
     clients.wait_for_progress(world, "all workloads run")?;
@@ -73,7 +80,11 @@ fn run() -> Result<()> {
         // A partition may have to wait for the faulty node, if only that node can have its last records.
         let is_awaited = |world: &World| replicas::is_awaited_after_crash(world, faulty_node);
         clients.wait_for_progress_unless(world, "the majority serves all workloads", is_awaited)?;
-        history::increment(if is_awaited(world) { "awaited_replicas" } else { "majorities" });
+        history::increment(if is_awaited(world) {
+            "awaited_replicas"
+        } else {
+            "majorities"
+        });
         faults.heal_all(world)?;
     }
 

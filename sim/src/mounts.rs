@@ -45,7 +45,11 @@ impl Disk for Mounts {
         let file = self.disk_for(path)?.open(path, mode)?;
         let is_journal =
             mode == OpenMode::Direct && path.starts_with(Path::new(DATA_DIR).join("journal"));
-        Ok(if is_journal { Arc::new(JournalFile(file)) } else { file })
+        Ok(if is_journal {
+            Arc::new(JournalFile(file))
+        } else {
+            file
+        })
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {

@@ -41,7 +41,10 @@ pub(crate) struct Link {
 
 impl Link {
     fn reversed(self) -> Link {
-        Link { from: self.to, to: self.from }
+        Link {
+            from: self.to,
+            to: self.from,
+        }
     }
 }
 
@@ -95,7 +98,10 @@ impl Network {
         self.processes.insert(host, net);
 
         for peer in peers {
-            let link = Link { from: host, to: peer };
+            let link = Link {
+                from: host,
+                to: peer,
+            };
             self.open_link(link)?;
             self.open_link(link.reversed())?;
         }
@@ -105,7 +111,8 @@ impl Network {
     /// Tells all others that a host's process is gone.
     pub(crate) fn detach(&mut self, host: usize) {
         self.processes.remove(&host);
-        self.acceptors.retain(|link, _| link.from != host && link.to != host);
+        self.acceptors
+            .retain(|link, _| link.from != host && link.to != host);
     }
 
     /// Holds back all that a host's process has sent, until [`Network::detach`] drops it.
@@ -114,7 +121,11 @@ impl Network {
     }
 
     fn set_muted(&self, host: usize, is_muted: bool) {
-        for (_, quality) in self.link_states.iter().filter(|(link, _)| link.from == host) {
+        for (_, quality) in self
+            .link_states
+            .iter()
+            .filter(|(link, _)| link.from == host)
+        {
             quality.send_modify(|quality| quality.is_muted = is_muted);
         }
     }
@@ -131,7 +142,10 @@ impl Network {
     }
 
     pub(crate) fn update_link(&mut self, link: Link, change: impl FnOnce(&mut LinkState)) {
-        self.link_states.entry(link).or_default().send_modify(change);
+        self.link_states
+            .entry(link)
+            .or_default()
+            .send_modify(change);
     }
 
     /// Listens at the target's addresses in the source's private network, and forwards each connection to the target. Nodes reach only the Kafka port, and clients the port of each protocol.
@@ -140,12 +154,18 @@ impl Network {
             link,
             target: self.processes[&link.to].clone(),
             outbound: self.link_states.entry(link).or_default().subscribe(),
-            inbound: self.link_states.entry(link.reversed()).or_default().subscribe(),
+            inbound: self
+                .link_states
+                .entry(link.reversed())
+                .or_default()
+                .subscribe(),
         };
 
         let _entered = self.runtime.enter();
-        let client_ports =
-            Protocol::ALL.iter().filter(|_| link.from == CLIENT_HOST).map(|protocol| protocol.port);
+        let client_ports = Protocol::ALL
+            .iter()
+            .filter(|_| link.from == CLIENT_HOST)
+            .map(|protocol| protocol.port);
         for port in client_ports.chain([KAFKA_PORT]) {
             let listener =
                 Listener::Simulated(self.processes[&link.from].listen(address(link.to, port))?);
@@ -180,19 +200,33 @@ impl Route {
     /// Connects to the target process once the link is up, and copies bytes in both directions until the connection ends or the link is reset.
     async fn proxy(mut self, source: Stream, port: u16) {
         _ = self.outbound.wait_for(LinkState::is_open).await;
-        let Ok(target) = self.target.connect(address(self.link.to, port)) else { return };
+        let Ok(target) = self.target.connect(address(self.link.to, port)) else {
+            return;
+        };
 
         let (source_reader, source_writer) = split(source);
         let (target_reader, target_writer) = split(Stream::Simulated(target));
-        let requests =
-            copy_with_faults(self.link, self.outbound.clone(), source_reader, target_writer);
+        let requests = copy_with_faults(
+            self.link,
+            self.outbound.clone(),
+            source_reader,
+            target_writer,
+        );
         let quality = self.outbound.clone();
         let responses = async {
-            let result =
-                copy_with_faults(self.link.reversed(), self.inbound, target_reader, source_writer)
-                    .await;
+            let result = copy_with_faults(
+                self.link.reversed(),
+                self.inbound,
+                target_reader,
+                source_writer,
+            )
+            .await;
             // Held requests still arrive after their sender has closed the connection.
-            if quality.borrow().holds_requests { Ok(()) } else { result }
+            if quality.borrow().holds_requests {
+                Ok(())
+            } else {
+                result
+            }
         };
         let initial_resets = self.outbound.borrow().resets;
         tokio::select! {
@@ -211,10 +245,19 @@ async fn copy_with_faults(
 ) -> io::Result<()> {
     let mut buffer = vec![0; CHUNK_BYTES];
     loop {
-        let read_limit = if random::one_in(50) { 1 + random::below(16) } else { CHUNK_BYTES };
+        let read_limit = if random::one_in(50) {
+            1 + random::below(16)
+        } else {
+            CHUNK_BYTES
+        };
         let bytes_read = source.read(&mut buffer[..read_limit]).await?;
 
-        let LinkState { slowdowns, loses_one_in, latency, .. } = *quality.borrow();
+        let LinkState {
+            slowdowns,
+            loses_one_in,
+            latency,
+            ..
+        } = *quality.borrow();
         if let Some(latency) = latency {
             return copy_with_latency(latency, buffer[..bytes_read].chain(source), target).await;
         }
@@ -226,7 +269,10 @@ async fn copy_with_faults(
                 return Err(io::ErrorKind::ConnectionReset.into());
             }
         }
-        sleep(random::millis(0..=1 + slowdowns * random::pick(&[0, 0, 20, 500]))).await;
+        sleep(random::millis(
+            0..=1 + slowdowns * random::pick(&[0, 0, 20, 500]),
+        ))
+        .await;
         let was_cut = !quality.borrow().is_open();
         _ = quality.wait_for(LinkState::is_open).await;
         let arrives_late = was_cut && quality.borrow().holds_requests;

@@ -59,7 +59,11 @@ pub(crate) enum Site {
 
 impl Site {
     pub(crate) fn of(node: usize) -> Site {
-        if MIRROR_NODES.contains(&node) { Site::Mirror } else { Site::Main }
+        if MIRROR_NODES.contains(&node) {
+            Site::Mirror
+        } else {
+            Site::Main
+        }
     }
 }
 
@@ -105,7 +109,10 @@ impl Plan {
 
         let mut plan = Plan {
             size: random::pick(&[3, 3, 3, 3, 4, 5]),
-            workloads: Workload::ALL.into_iter().filter(|_| random::one_in(6)).collect(),
+            workloads: Workload::ALL
+                .into_iter()
+                .filter(|_| random::one_in(6))
+                .collect(),
             faults,
             has_tiers,
             has_mirror: random::one_in(12),
@@ -125,7 +132,11 @@ impl Plan {
         if random::one_in(4) {
             plan.faults.push(FaultKind::HeldRequests);
         }
-        if random::one_in(if plan.faults.contains(&FaultKind::HeldRequests) { 2 } else { 8 }) {
+        if random::one_in(if plan.faults.contains(&FaultKind::HeldRequests) {
+            2
+        } else {
+            8
+        }) {
             plan.workloads.push(Workload::Purges);
         }
         if random::one_in(6) {

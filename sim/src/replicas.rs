@@ -14,13 +14,23 @@ use crate::world::World;
 /// Checks that each node is ready, and sees all nodes alive and all partitions with three replicas in sync.
 pub(crate) fn check_in_sync(world: &World) -> Result<()> {
     for (node, host) in &world.hosts {
-        let gateway = host.gateway().with_context(|| format!("node {node} is not ready"))?;
+        let gateway = host
+            .gateway()
+            .with_context(|| format!("node {node} is not ready"))?;
         let image = gateway.image();
 
-        let cluster_size =
-            world.hosts.keys().filter(|other| Site::of(**other) == Site::of(*node)).count();
+        let cluster_size = world
+            .hosts
+            .keys()
+            .filter(|other| Site::of(**other) == Site::of(*node))
+            .count();
         let alive = image.brokers().filter(|broker| !broker.fenced).count();
-        let voters = gateway.internal_client().node().quorum_status().voters.len();
+        let voters = gateway
+            .internal_client()
+            .node()
+            .quorum_status()
+            .voters
+            .len();
         ensure!(
             alive == cluster_size && voters >= 3,
             "node {node} sees {alive} live nodes and {voters} voters"
@@ -31,7 +41,11 @@ pub(crate) fn check_in_sync(world: &World) -> Result<()> {
                 let is_fully_replicated = partition.leader.is_some()
                     && partition.replicas.len() == 3
                     && partition.isr.len() == 3;
-                ensure!(is_fully_replicated, "node {node} sees in {}: {partition:?}", topic.name);
+                ensure!(
+                    is_fully_replicated,
+                    "node {node} sees in {}: {partition:?}",
+                    topic.name
+                );
             }
         }
     }
@@ -43,8 +57,13 @@ pub(crate) fn check_fenced(world: &World, node: usize) -> Result<()> {
     let id = NodeId(node.try_into()?);
     for (other, host) in &world.hosts {
         if *other != node && Site::of(*other) == Site::of(node) {
-            let gateway = host.gateway().with_context(|| format!("node {other} is not ready"))?;
-            let is_fenced = gateway.image().broker(id).is_some_and(|broker| broker.fenced);
+            let gateway = host
+                .gateway()
+                .with_context(|| format!("node {other} is not ready"))?;
+            let is_fenced = gateway
+                .image()
+                .broker(id)
+                .is_some_and(|broker| broker.fenced);
             ensure!(is_fenced, "node {other} counts node {node} as alive");
         }
     }
@@ -67,7 +86,10 @@ pub(crate) fn is_awaited_after_crash(world: &World, node: usize) -> bool {
             partition.leader.is_none()
                 && partition.election_state.needs_log_comparison
                 && partition.isr_and_elr().count() == 2
-                && offline_replicas.iter().map(|id| usize::try_from(id.0)).eq([Ok(node)])
+                && offline_replicas
+                    .iter()
+                    .map(|id| usize::try_from(id.0))
+                    .eq([Ok(node)])
         })
     })
 }
@@ -173,7 +195,10 @@ impl ReplicaContents {
             .map(Offset)
             .filter(|offset| other.offsets.contains(offset))
         {
-            match (self.record_hashes.get(&offset), other.record_hashes.get(&offset)) {
+            match (
+                self.record_hashes.get(&offset),
+                other.record_hashes.get(&offset),
+            ) {
                 (Some(one), Some(other)) => {
                     assert_eq!(one, other, "{nodes} differ at offset {offset}");
                 }
@@ -183,7 +208,10 @@ impl ReplicaContents {
             }
         }
 
-        ensure!(self.offsets.end == other.offsets.end, "{nodes} have other high watermarks");
+        ensure!(
+            self.offsets.end == other.offsets.end,
+            "{nodes} have other high watermarks"
+        );
         ensure!(
             self.last_stable_offset == other.last_stable_offset,
             "{nodes} have other open transactions"

@@ -62,10 +62,20 @@ pub(crate) fn check_acknowledgements(world: &mut World) -> Result<()> {
     journal_file::restore_sync_speed();
 
     let nodes = 1..=world.plan.size;
-    for link in nodes.clone().flat_map(|from| nodes.clone().map(move |to| Link { from, to })) {
-        world.network.update_link(link, |quality| quality.latency = Some(ROUND_TRIP / 2));
+    for link in nodes
+        .clone()
+        .flat_map(|from| nodes.clone().map(move |to| Link { from, to }))
+    {
+        world
+            .network
+            .update_link(link, |quality| quality.latency = Some(ROUND_TRIP / 2));
     }
-    check_latencies(world, "round trips", ROUND_TRIP, &[("Kafka produce", 1), ("offset commit", 1)])
+    check_latencies(
+        world,
+        "round trips",
+        ROUND_TRIP,
+        &[("Kafka produce", 1), ("offset commit", 1)],
+    )
 }
 
 /// Runs the simulation, and checks that the median latency of each named acknowledgement is its expected count of `unit`, each of which takes `unit_time`.

@@ -40,7 +40,11 @@ pub(crate) struct DiskSpeed {
 }
 
 pub(crate) fn update_disk_speed(host: usize, change: impl FnOnce(&mut DiskSpeed)) {
-    DISK_SPEEDS.lock().entry(host).or_default().send_modify(change);
+    DISK_SPEEDS
+        .lock()
+        .entry(host)
+        .or_default()
+        .send_modify(change);
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -68,7 +72,8 @@ impl Handoff {
     /// Blocks while the state is `state`, and returns the new one.
     fn wait_while(&self, state: ThreadState) -> ThreadState {
         let mut current = self.state.lock();
-        self.changed.wait_while(&mut current, |current| *current == state);
+        self.changed
+            .wait_while(&mut current, |current| *current == state);
         *current
     }
 }
@@ -93,7 +98,11 @@ impl Scheduler for SerialScheduler {
             simulate_disk_delay().await;
             handoff.set(ThreadState::Running);
             let thread = IDLE_THREADS.lock().pop().unwrap_or_else(start_thread);
-            _ = thread.send(Job { runtime: Handle::current(), handoff: handoff.clone(), work });
+            _ = thread.send(Job {
+                runtime: Handle::current(),
+                handoff: handoff.clone(),
+                work,
+            });
 
             while handoff.wait_while(ThreadState::Running) == ThreadState::Waiting {
                 handoff.woken.notified().await;
@@ -127,11 +136,16 @@ impl Scheduler for SerialScheduler {
 
     /// Polls `future` on a simulated thread. While it is pending, hands control back to the thread's task.
     fn block_on(&self, mut future: Pin<&mut dyn Future<Output = ()>>) {
-        let handoff =
-            CURRENT_HANDOFF.with_borrow(Clone::clone).expect("a task must not block its runtime");
+        let handoff = CURRENT_HANDOFF
+            .with_borrow(Clone::clone)
+            .expect("a task must not block its runtime");
         let waker = Waker::from(handoff.clone());
 
-        while future.as_mut().poll(&mut Context::from_waker(&waker)).is_pending() {
+        while future
+            .as_mut()
+            .poll(&mut Context::from_waker(&waker))
+            .is_pending()
+        {
             handoff.set(ThreadState::Waiting);
             handoff.wait_while(ThreadState::Waiting);
         }
@@ -149,7 +163,12 @@ struct Job {
 fn start_thread() -> mpsc::Sender<Job> {
     let (sender, jobs) = mpsc::channel();
     std::thread::spawn(|| {
-        for Job { runtime, handoff, work } in jobs {
+        for Job {
+            runtime,
+            handoff,
+            work,
+        } in jobs
+        {
             let _entered = runtime.enter();
             CURRENT_HANDOFF.set(Some(handoff.clone()));
             work();
@@ -160,7 +179,11 @@ fn start_thread() -> mpsc::Sender<Job> {
 }
 
 async fn simulate_disk_delay() {
-    let mut speed = DISK_SPEEDS.lock().entry(history::running_host()).or_default().subscribe();
+    let mut speed = DISK_SPEEDS
+        .lock()
+        .entry(history::running_host())
+        .or_default()
+        .subscribe();
     let ms_max = USUAL_DELAY_MS_MAX + speed.borrow().extra_ms_max;
 
     sleep(random::millis(0..=ms_max)).await;

@@ -38,7 +38,10 @@ impl World {
         let shared_volume = Arc::new(SharedVolume::default());
         let clients = Process::new(
             clock.clone(),
-            Arc::new(Mounts { local: SimDisk::new(), shared: shared_volume.clone() }),
+            Arc::new(Mounts {
+                local: SimDisk::new(),
+                shared: shared_volume.clone(),
+            }),
         )?;
         let mut network = Network::new(clients.runtime.handle().clone());
         network.attach(CLIENT_HOST, clients.net.clone())?;
@@ -52,7 +55,14 @@ impl World {
             source_properties.as_bytes(),
         )?;
 
-        Ok(World { plan, clock, hosts: BTreeMap::new(), clients, network, shared_volume })
+        Ok(World {
+            plan,
+            clock,
+            hosts: BTreeMap::new(),
+            clients,
+            network,
+            shared_volume,
+        })
     }
 
     pub(crate) fn now(&self) -> Duration {
@@ -65,7 +75,8 @@ impl World {
 
     /// Starts a node on a new host.
     pub(crate) fn add_node(&mut self, node: usize) -> Result<()> {
-        self.hosts.insert(node, Host::new(&self.clock, self.plan.broker_config(node)?));
+        self.hosts
+            .insert(node, Host::new(&self.clock, self.plan.broker_config(node)?));
         self.start_node(node)
     }
 
@@ -149,14 +160,19 @@ impl World {
     /// Logs each partition that has no leader or fewer than two in-sync replicas, as each node sees it.
     fn log_unavailable_partitions(&self) {
         for (node, host) in &self.hosts {
-            let Some(image) = host.gateway().map(|gateway| gateway.image()) else { continue };
+            let Some(image) = host.gateway().map(|gateway| gateway.image()) else {
+                continue;
+            };
             for topic in image.topics() {
                 for partition in topic
                     .partitions
                     .iter()
                     .filter(|partition| partition.leader.is_none() || partition.isr.len() < 2)
                 {
-                    history::log(&format!("node {node} sees in {}: {partition:?}", topic.name));
+                    history::log(&format!(
+                        "node {node} sees in {}: {partition:?}",
+                        topic.name
+                    ));
                 }
             }
         }

@@ -36,9 +36,14 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
     let starts_no_broker = ["--help", "-h", "--list", "--render", "--device", "--scale"]
         .iter()
         .any(|name| has_flag(name));
-    let has_broker_binary =
-        arguments.iter().any(|argument| argument.split('=').next() == Some("--walser"));
-    let profile = if counts_instructions || starts_no_broker { "release" } else { "dist" };
+    let has_broker_binary = arguments
+        .iter()
+        .any(|argument| argument.split('=').next() == Some("--walser"));
+    let profile = if counts_instructions || starts_no_broker {
+        "release"
+    } else {
+        "dist"
+    };
     let mut build = Command::new("cargo");
     build.args(["build", "--quiet", "--profile", profile]);
     // Cargo chooses the libraries' features from all named packages. With the broker among them, it reuses the broker's build.
@@ -47,16 +52,23 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
         build.args(["--bin", "walser-bench", "--bin", "walser-bench-report"]);
     }
 
-    let build_status = build.current_dir(&root).status().context("cargo cannot be started")?;
+    let build_status = build
+        .current_dir(&root)
+        .status()
+        .context("cargo cannot be started")?;
     if !build_status.success() {
         bail!("the benchmark does not build");
     }
 
-    let status = Command::new(root.join("target").join(profile).join("walser-bench-report"))
-        .args(arguments)
-        .current_dir(&root)
-        .status()
-        .context("cannot start the benchmark that was just built")?;
+    let status = Command::new(
+        root.join("target")
+            .join(profile)
+            .join("walser-bench-report"),
+    )
+    .args(arguments)
+    .current_dir(&root)
+    .status()
+    .context("cannot start the benchmark that was just built")?;
     Ok(match status.code() {
         Some(code) => ExitCode::from(u8::try_from(code).unwrap_or(1)),
         None => ExitCode::FAILURE,

@@ -18,15 +18,31 @@ use crate::paths;
 const CACHE_VARIABLE: &str = "XTASK_CACHE";
 
 /// What these builds need of the checkout: their own sources, and a workspace for the crates they use.
-const SOURCES: [&str; 7] =
-    ["Cargo.toml", "Cargo.lock", "crates", "bench", "xtask", "fuzz", "compat"];
+const SOURCES: [&str; 7] = [
+    "Cargo.toml",
+    "Cargo.lock",
+    "crates",
+    "bench",
+    "xtask",
+    "fuzz",
+    "compat",
+];
 /// Names of generated files and directories, which are not copied.
-const IGNORED_NAMES: [&str; 5] = ["target", "node_modules", "__pycache__", "artifacts", "corpus"];
+const IGNORED_NAMES: [&str; 5] = [
+    "target",
+    "node_modules",
+    "__pycache__",
+    "artifacts",
+    "corpus",
+];
 
 /// The directory in which the checks cache their builds, by the same rules as `compat/harness/cache.py`.
 fn cache_dir() -> Result<PathBuf> {
-    let path_from_env =
-        |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
+    let path_from_env = |name| {
+        std::env::var_os(name)
+            .filter(|value| !value.is_empty())
+            .map(PathBuf::from)
+    };
     if let Some(directory) = path_from_env(CACHE_VARIABLE) {
         return Ok(std::path::absolute(directory)?);
     }
@@ -64,13 +80,19 @@ impl CachedBuild {
         for part in SOURCES {
             sync_tree(&checkout.join(part), &source.join(part))?;
         }
-        Ok(CachedBuild { source, target, _lock: lock })
+        Ok(CachedBuild {
+            source,
+            target,
+            _lock: lock,
+        })
     }
 
     /// Runs cargo in one of the directories of the sources, with this build's target directory; returns
     /// whether it succeeded.
     pub(crate) fn run_cargo(&self, directory: &str, cargo: &mut Command) -> Result<bool> {
-        cargo.env("CARGO_TARGET_DIR", &self.target).current_dir(self.source.join(directory));
+        cargo
+            .env("CARGO_TARGET_DIR", &self.target)
+            .current_dir(self.source.join(directory));
         let succeeded = cargo.status().context("cargo cannot be started")?.success();
         // Cargo has updated the lock file if a dependency has changed.
         let lock = Path::new(directory).join("Cargo.lock");
@@ -117,7 +139,11 @@ fn sync_tree(from: &Path, to: &Path) -> Result<()> {
 
 #[expect(clippy::disallowed_methods, reason = "automation, not the broker")]
 fn remove_if_exists(path: &Path) -> Result<()> {
-    let removed = if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
+    let removed = if path.is_dir() {
+        fs::remove_dir_all(path)
+    } else {
+        fs::remove_file(path)
+    };
     match removed {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
             bail!("cannot remove {}: {error}", path.display())

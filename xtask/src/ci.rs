@@ -40,7 +40,17 @@ pub(crate) const CLIPPY: Step = Step {
     name: "clippy",
     description: "lints of all crates and tests",
     required_programs: &[],
-    run: || cargo(&["clippy", "--workspace", "--all-targets", "--quiet", "--", "-D", "warnings"]),
+    run: || {
+        cargo(&[
+            "clippy",
+            "--workspace",
+            "--all-targets",
+            "--quiet",
+            "--",
+            "-D",
+            "warnings",
+        ])
+    },
 };
 pub(crate) const PYTHON_LINTS: Step = Step {
     name: "python",
@@ -191,8 +201,16 @@ const FREE_GIB_MIN: u64 = 7;
 
 /// These run first, because they fail soonest.
 const FIRST_STEPS: [&Step; 4] = [&FMT, &TIDY, &HARNESS, &TESTS];
-const FIXED_PORT_STEPS: [&Step; 8] =
-    [&CLIENTS, &KILLS, &QUICKSTART, &GUIDE, &HTTP, &MQTT, &SCHEMAS, &CONTRACT];
+const FIXED_PORT_STEPS: [&Step; 8] = [
+    &CLIENTS,
+    &KILLS,
+    &QUICKSTART,
+    &GUIDE,
+    &HTTP,
+    &MQTT,
+    &SCHEMAS,
+    &CONTRACT,
+];
 const ISOLATED_STEPS: [&Step; 11] = [
     &ROCKETMQ, &QUEUES, &NATS, &NOTIFY, &REMOTING, &OUTBOX, &TIERS, &MIRROR, &SLIPS, &INBOX, &HELM,
 ];
@@ -218,8 +236,13 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
                 println!(
                     "cargo xtask ci [--after-tests | --waiting | --isolated | --computing]\n\nWhat every change must pass:"
                 );
-                for step in [&FIRST_STEPS[..], &FIXED_PORT_STEPS, &ISOLATED_STEPS, &CPU_BOUND_STEPS]
-                    .concat()
+                for step in [
+                    &FIRST_STEPS[..],
+                    &FIXED_PORT_STEPS,
+                    &ISOLATED_STEPS,
+                    &CPU_BOUND_STEPS,
+                ]
+                .concat()
                 {
                     println!("  {:<13} {}", step.name, step.description);
                 }
@@ -227,7 +250,10 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
                 println!("\n  --after-tests  leaves out the tests, which were run already");
                 println!("  --waiting      runs only the checks that may use fixed ports");
                 println!("  --isolated     runs only the checks that need no fixed port");
-                println!("  --computing    runs only the last {} checks", CPU_BOUND_STEPS.len());
+                println!(
+                    "  --computing    runs only the last {} checks",
+                    CPU_BOUND_STEPS.len()
+                );
                 return Ok(ExitCode::SUCCESS);
             }
             other => bail!("unknown argument {other}; --help lists what there is"),
@@ -239,22 +265,37 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
     // Two processes cannot install packages at once.
     let parallel_steps = [&FIXED_PORT_STEPS[..], &ISOLATED_STEPS, &CPU_BOUND_STEPS].concat();
     packages::install(
-        &parallel_steps.iter().flat_map(|step| step.required_programs).copied().collect::<Vec<_>>(),
+        &parallel_steps
+            .iter()
+            .flat_map(|step| step.required_programs)
+            .copied()
+            .collect::<Vec<_>>(),
     )?;
 
-    let jobs = [("--waiting", "0"), ("--isolated", "0"), ("--computing", "19")];
+    let jobs = [
+        ("--waiting", "0"),
+        ("--isolated", "0"),
+        ("--computing", "19"),
+    ];
     let broker = paths::repo_root()?.join("target/debug/walser");
-    let jobs = jobs.into_iter().map(|(flag, niceness)| CiJob::start(flag, niceness, &broker));
+    let jobs = jobs
+        .into_iter()
+        .map(|(flag, niceness)| CiJob::start(flag, niceness, &broker));
     CiJob::wait_for_all(jobs.collect::<Result<_>>()?)?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// Fails if the disk is nearly full. Brokers would then reject records, and every client of a check would wait for its timeout.
 fn ensure_free_space() -> Result<()> {
-    let output = Command::new("df").arg("-Pk").arg(paths::repo_root()?).output()?;
+    let output = Command::new("df")
+        .arg("-Pk")
+        .arg(paths::repo_root()?)
+        .output()?;
     let text = String::from_utf8_lossy(&output.stdout);
-    let free_kib =
-        text.lines().nth(1).and_then(|row| row.split_whitespace().nth(3)?.parse::<u64>().ok());
+    let free_kib = text
+        .lines()
+        .nth(1)
+        .and_then(|row| row.split_whitespace().nth(3)?.parse::<u64>().ok());
     let free_gib = free_kib.context("df does not tell the free space")? >> 20;
     ensure!(
         free_gib >= FREE_GIB_MIN,

@@ -44,13 +44,22 @@ impl CiJob {
                 _ = line_sender.send(line);
             }
         });
-        Ok(CiJob { flag, process, lines })
+        Ok(CiJob {
+            flag,
+            process,
+            lines,
+        })
     }
 
     /// Waits for all jobs, and prints the last lines of each failed one again, because their output was mixed. An error names the failed jobs.
     pub(crate) fn wait_for_all(jobs: Vec<CiJob>) -> Result<()> {
         let mut failed = Vec::new();
-        for CiJob { flag, mut process, lines } in jobs {
+        for CiJob {
+            flag,
+            mut process,
+            lines,
+        } in jobs
+        {
             let has_passed = process.wait()?.success();
             let mut last_lines = VecDeque::new();
             while let Ok(line) = lines.recv_timeout(PIPE_WAIT) {

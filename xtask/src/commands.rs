@@ -7,7 +7,9 @@ use anyhow::{Context, Result, bail};
 use crate::paths;
 
 pub(crate) fn run_checked(command: &mut Command) -> Result<()> {
-    let status = command.status().with_context(|| format!("{:?}", command.get_program()))?;
+    let status = command
+        .status()
+        .with_context(|| format!("{:?}", command.get_program()))?;
     if !status.success() {
         bail!("{command:?} ended with {status}");
     }
@@ -16,7 +18,9 @@ pub(crate) fn run_checked(command: &mut Command) -> Result<()> {
 
 /// The output of a command that must succeed.
 pub(crate) fn capture_stdout(command: &mut Command) -> Result<String> {
-    let result = command.output().with_context(|| format!("{:?}", command.get_program()))?;
+    let result = command
+        .output()
+        .with_context(|| format!("{:?}", command.get_program()))?;
     if !result.status.success() {
         let stderr = String::from_utf8_lossy(&result.stderr);
         bail!("{command:?} ended with {}\n{stderr}", result.status);
@@ -37,5 +41,9 @@ fn run_in_root(command: &mut Command) -> Result<ExitCode> {
     let status = command.current_dir(paths::repo_root()?).status();
     let status =
         status.with_context(|| format!("{:?} cannot be started", command.get_program()))?;
-    Ok(if status.success() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if status.success() {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    })
 }

@@ -31,6 +31,9 @@ fn npm(subcommand: &str, extra_args: &[String]) -> Result<ExitCode> {
         .args(extra_args)
         .current_dir(directory)
         .status();
-    ensure!(status.context("cannot start npm")?.success(), "`npm {subcommand}` failed");
+    ensure!(
+        status.context("cannot start npm")?.success(),
+        "`npm {subcommand}` failed"
+    );
     Ok(ExitCode::SUCCESS)
 }

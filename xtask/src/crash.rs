@@ -29,9 +29,11 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
         _ => ("kills", arguments),
     };
     match test_kind {
-        "kills" => {
-            python::build_and_run("compat/faults/crash/run.py", rest, &["--kafka", "--self-test"])
-        }
+        "kills" => python::build_and_run(
+            "compat/faults/crash/run.py",
+            rest,
+            &["--kafka", "--self-test"],
+        ),
         "trials" => trials::run(rest),
         "calls" => python::build_and_run("compat/faults/crash/calls.py", rest, &[]),
         "log-dirs" => python::build_and_run("compat/faults/crash/log_dirs.py", rest, &[]),

@@ -17,7 +17,11 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
         "compat/peers/differential",
         Command::new("cargo").arg("test").args(arguments),
     )?;
-    Ok(if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if passed {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    })
 }
 
 /// Whether `cargo test` with these arguments selects any test. A filter that matches none would succeed silently.
@@ -28,8 +32,13 @@ fn selects_a_test(build: &CachedBuild, arguments: &[String]) -> Result<bool> {
     if !arguments.iter().any(|argument| argument == "--") {
         list.arg("--");
     }
-    build.run_cargo("compat/peers/differential", list.arg("--list").stdout(writer))?;
+    build.run_cargo(
+        "compat/peers/differential",
+        list.arg("--list").stdout(writer),
+    )?;
     // The command holds the pipe's writer, and the read ends only when that is closed.
     drop(list);
-    Ok(std::io::read_to_string(listing)?.lines().any(|line| line.ends_with(": test")))
+    Ok(std::io::read_to_string(listing)?
+        .lines()
+        .any(|line| line.ends_with(": test")))
 }

@@ -80,7 +80,15 @@ impl StaticBuild {
         // Only the program itself gets the flag, so its libraries are not compiled again. The next
         // `cargo build` restores the dynamic binary.
         let mut cargo = Command::new("cargo");
-        cargo.args(["rustc", "--quiet", "--locked", "--package", "walser", "--bin", "walser"]);
+        cargo.args([
+            "rustc",
+            "--quiet",
+            "--locked",
+            "--package",
+            "walser",
+            "--bin",
+            "walser",
+        ]);
         architecture.configure_cargo(&mut cargo);
         run_checked(
             cargo
@@ -88,10 +96,12 @@ impl StaticBuild {
                 .current_dir(root),
         )?;
 
-        let cargo_output =
-            root.join("target").join(architecture.cross_target().unwrap_or_default());
-        let cargo_output =
-            cargo_output.join(if profile == "dev" { "debug" } else { profile }).join("walser");
+        let cargo_output = root
+            .join("target")
+            .join(architecture.cross_target().unwrap_or_default());
+        let cargo_output = cargo_output
+            .join(if profile == "dev" { "debug" } else { profile })
+            .join("walser");
         let directory = root.join("target/dist-static");
         let rootfs = directory.join("rootfs");
         if directory.exists() {
@@ -111,14 +121,20 @@ impl StaticBuild {
         )?;
         std::fs::copy(&binary, rootfs.join("walser"))?;
         let dockerfile = root.join("packaging/Dockerfile");
-        Ok(StaticBuild { architecture, dockerfile, directory, binary })
+        Ok(StaticBuild {
+            architecture,
+            dockerfile,
+            directory,
+            binary,
+        })
     }
 
     /// Fails if the binary needs a program interpreter or a library.
     pub(crate) fn ensure_static(&self) -> Result<()> {
         let elf_headers = capture_stdout(Command::new("readelf").args(["-lWd"]).arg(&self.binary))?;
-        if let Some(line) =
-            elf_headers.lines().find(|line| line.contains("INTERP") || line.contains("(NEEDED)"))
+        if let Some(line) = elf_headers
+            .lines()
+            .find(|line| line.contains("INTERP") || line.contains("(NEEDED)"))
         {
             bail!("{} is not static: {}", self.binary.display(), line.trim());
         }
@@ -190,7 +206,11 @@ impl StaticBuild {
 
         let mut produce = walser(&["topic", "produce", "alone"]);
         let mut produce = produce.stdin(Stdio::piped()).spawn()?;
-        produce.stdin.take().context("a pipe")?.write_all(b"one\n")?;
+        produce
+            .stdin
+            .take()
+            .context("a pipe")?
+            .write_all(b"one\n")?;
         if !produce.wait()?.success() {
             bail!("`topic produce` failed in an empty root directory");
         }
@@ -209,8 +229,14 @@ impl StaticBuild {
     fn buildah(&self, arguments: &[&str]) -> Command {
         let mut command = as_root("buildah");
         let storage = self.directory.join("buildah");
-        command.args(["--storage-driver", "vfs", "--root"]).arg(storage.join("root"));
-        command.arg("--runroot").arg(storage.join("run")).args(arguments).stdin(Stdio::null());
+        command
+            .args(["--storage-driver", "vfs", "--root"])
+            .arg(storage.join("root"));
+        command
+            .arg("--runroot")
+            .arg(storage.join("run"))
+            .args(arguments)
+            .stdin(Stdio::null());
         command
     }
 
@@ -219,7 +245,9 @@ impl StaticBuild {
         let ignore = self.directory.join("ignore");
         write_file(&ignore, "*\n!rootfs\n")?;
         let mut build = self.buildah(&["bud", "--isolation=chroot", "-q", "-t", "walser"]);
-        build.args(["--arch", self.architecture.debian_name, "--ignorefile"]).arg(ignore);
+        build
+            .args(["--arch", self.architecture.debian_name, "--ignorefile"])
+            .arg(ignore);
         let outcome = capture_stdout(build.arg("-f").arg(&self.dockerfile).arg(&self.directory))
             .and_then(|_| work());
         capture_stdout(&mut self.buildah(&["rm", "-a"]))?;
@@ -245,18 +273,31 @@ impl StaticBuild {
         if config["User"].as_str() != Some(&user) {
             bail!("the image runs as {}", config["User"]);
         }
-        if config["Volumes"].get(self.dockerfile_value("VOLUME")?).is_none() {
+        if config["Volumes"]
+            .get(self.dockerfile_value("VOLUME")?)
+            .is_none()
+        {
             bail!("the image has the volumes {}", config["Volumes"]);
         }
 
         let container = capture_stdout(&mut buildah(&["from", "--pull-never", "walser"]))?;
-        let version = ["run", "--isolation=chroot", container.trim(), "--", "/walser", "--version"];
+        let version = [
+            "run",
+            "--isolation=chroot",
+            container.trim(),
+            "--",
+            "/walser",
+            "--version",
+        ];
         let version = capture_stdout(&mut buildah(&version))?;
         let mount_point = capture_stdout(&mut buildah(&["mount", container.trim()]))?;
         let data_dir = format!("{}{}", mount_point.trim(), self.dockerfile_value("VOLUME")?);
         let owner = capture_stdout(as_root("stat").args(["-c", "%u:%g", &data_dir]))?;
         if owner.trim() != user {
-            bail!("the volume belongs to {}, the broker runs as {user}", owner.trim());
+            bail!(
+                "the volume belongs to {}, the broker runs as {user}",
+                owner.trim()
+            );
         }
 
         println!("dist: the image runs {} as user {user}", version.trim());

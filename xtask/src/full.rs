@@ -39,7 +39,9 @@ struct Options {
 impl Options {
     fn parse(arguments: &[String]) -> Result<Options> {
         let mut options = Options::default();
-        let mut words = arguments.iter().flat_map(|argument| argument.splitn(2, '='));
+        let mut words = arguments
+            .iter()
+            .flat_map(|argument| argument.splitn(2, '='));
         while let Some(word) = words.next() {
             match word {
                 "--help" | "-h" => options.shows_help = true,
@@ -51,11 +53,16 @@ impl Options {
                     options.time_limit = Some(Duration::from_mins(minutes.into()));
                 }
                 _ if word.starts_with('-') => bail!("unknown option {word}; see --help"),
-                _ => options.check_names.push(checks::find_by_name(word)?.name.to_owned()),
+                _ => options
+                    .check_names
+                    .push(checks::find_by_name(word)?.name.to_owned()),
             }
         }
 
-        ensure!(options.only_stale || options.time_limit.is_none(), "--minutes needs --stale");
+        ensure!(
+            options.only_stale || options.time_limit.is_none(),
+            "--minutes needs --stale"
+        );
         Ok(options)
     }
 }
@@ -75,7 +82,9 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
         names = checks::names();
     }
     if options.only_stale {
-        names = stale::overdue(&names, &runs, |commit| checkout::matches_commit(&root, commit));
+        names = stale::overdue(&names, &runs, |commit| {
+            checkout::matches_commit(&root, commit)
+        });
     }
     if names.is_empty() {
         println!("nothing is overdue");
@@ -90,7 +99,10 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
         let step = checks::find_by_name(name)?;
         let expected_duration = stale::expected_duration(name, &runs);
         if expected_duration > time_left {
-            postponed.push(format!("{name} ({})", expected_duration.as_secs().div_ceil(60)));
+            postponed.push(format!(
+                "{name} ({})",
+                expected_duration.as_secs().div_ceil(60)
+            ));
         } else if only_lists {
             println!("  {name:<14} {}", step.description);
             time_left -= expected_duration;
@@ -102,10 +114,16 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
     }
 
     if !postponed.is_empty() {
-        println!("\nstill overdue, with their expected minutes: {}", postponed.join(", "));
+        println!(
+            "\nstill overdue, with their expected minutes: {}",
+            postponed.join(", ")
+        );
     }
     if !only_lists {
-        ensure!(!outcomes.is_empty(), "no overdue check fits; give more --minutes");
+        ensure!(
+            !outcomes.is_empty(),
+            "no overdue check fits; give more --minutes"
+        );
         steps::summarize(&outcomes, names.len())?;
     }
     Ok(ExitCode::SUCCESS)
@@ -133,8 +151,9 @@ fn run_and_record(root: &Path, step: &Step) -> Result<Outcome> {
     if !outcome.has_begun {
         return Ok(outcome);
     }
-    outcome.seconds =
-        outcome.seconds.saturating_sub(python::build_seconds() - earlier_build_seconds);
+    outcome.seconds = outcome
+        .seconds
+        .saturating_sub(python::build_seconds() - earlier_build_seconds);
 
     let run = Run {
         passed: outcome.passed,

@@ -69,8 +69,12 @@ const DEFAULT_SECONDS: u64 = 5;
 
 /// libFuzzer's options for all targets. The length is enough for errors in length fields. A slow input is
 /// a finding, and so is one that takes too much memory.
-const LIBFUZZER_OPTIONS: [&str; 4] =
-    ["-max_len=4096", "-timeout=10", "-rss_limit_mb=2048", "-verbosity=0"];
+const LIBFUZZER_OPTIONS: [&str; 4] = [
+    "-max_len=4096",
+    "-timeout=10",
+    "-rss_limit_mb=2048",
+    "-verbosity=0",
+];
 
 /// The longest input in the corpus, and the most files and bytes for each target.
 const CORPUS_INPUT_BYTES_MAX: u64 = 512;
@@ -96,8 +100,12 @@ pub fn run(arguments: &[String]) -> Result<ExitCode> {
     let mut arguments = arguments.iter();
     while let Some(argument) = arguments.next() {
         let mut parse_number = || -> Result<u64> {
-            let value = arguments.next().with_context(|| format!("{argument} needs a number"))?;
-            value.parse().with_context(|| format!("{argument} {value}: not a number"))
+            let value = arguments
+                .next()
+                .with_context(|| format!("{argument} needs a number"))?;
+            value
+                .parse()
+                .with_context(|| format!("{argument} {value}: not a number"))
         };
         match argument.as_str() {
             "--help" | "-h" => {
@@ -134,17 +142,28 @@ pub fn run(arguments: &[String]) -> Result<ExitCode> {
 fn fuzz_targets(options: &Options) -> Result<ExitCode> {
     let fuzzer = Fuzzer::build(&options.targets)?;
     if let Some(input) = &options.input {
-        let [target] = options.targets.as_slice() else { bail!("--input needs one target") };
+        let [target] = options.targets.as_slice() else {
+            bail!("--input needs one target")
+        };
         let status = fuzzer.command(target).arg(input).status()?;
-        return Ok(if status.success() { ExitCode::SUCCESS } else { ExitCode::FAILURE });
+        return Ok(if status.success() {
+            ExitCode::SUCCESS
+        } else {
+            ExitCode::FAILURE
+        });
     }
 
     let start = Instant::now();
     fuzzer.check_canary()?;
-    println!("fuzz {CANARY}: the planted bug was found after {} s", start.elapsed().as_secs());
+    println!(
+        "fuzz {CANARY}: the planted bug was found after {} s",
+        start.elapsed().as_secs()
+    );
     let pending_targets: Mutex<VecDeque<&String>> = Mutex::new(options.targets.iter().collect());
     let failed = Mutex::new(Vec::new());
-    let worker_count = std::thread::available_parallelism().map_or(1, usize::from).min(4);
+    let worker_count = std::thread::available_parallelism()
+        .map_or(1, usize::from)
+        .min(4);
     std::thread::scope(|scope| {
         for _ in 0..worker_count {
             scope.spawn(|| {
@@ -153,7 +172,10 @@ fn fuzz_targets(options: &Options) -> Result<ExitCode> {
                         Ok(summary) => println!("fuzz {target}: {summary}"),
                         Err(error) => {
                             println!("fuzz {target}: {error:#}");
-                            failed.lock().unwrap_or_else(|lock| lock.into_inner()).push(target);
+                            failed
+                                .lock()
+                                .unwrap_or_else(|lock| lock.into_inner())
+                                .push(target);
                         }
                     }
                 }
@@ -171,7 +193,10 @@ fn fuzz_targets(options: &Options) -> Result<ExitCode> {
 }
 
 fn pop_target<'a>(waiting: &Mutex<VecDeque<&'a String>>) -> Option<&'a String> {
-    waiting.lock().unwrap_or_else(|lock| lock.into_inner()).pop_front()
+    waiting
+        .lock()
+        .unwrap_or_else(|lock| lock.into_inner())
+        .pop_front()
 }
 
 /// The names of all fuzz targets in `fuzz/fuzz_targets`, except the canary with its deliberate bug.
@@ -180,9 +205,10 @@ fn list_targets() -> Result<Vec<String>> {
     let mut targets = Vec::new();
     for entry in std::fs::read_dir(&directory).with_context(|| directory.display().to_string())? {
         let path = entry?.path();
-        if let (Some("rs"), Some(name)) =
-            (path.extension().and_then(OsStr::to_str), path.file_stem().and_then(OsStr::to_str))
-        {
+        if let (Some("rs"), Some(name)) = (
+            path.extension().and_then(OsStr::to_str),
+            path.file_stem().and_then(OsStr::to_str),
+        ) {
             targets.push(name.to_owned());
         }
     }
@@ -209,10 +235,21 @@ impl Fuzzer {
 
         // With `--target`, cargo does not use the flags for build scripts and macros.
         let mut cargo = Command::new("cargo");
-        cargo.args(["build", "--release", "--quiet", "--target", &host, "--bin", CANARY]);
+        cargo.args([
+            "build",
+            "--release",
+            "--quiet",
+            "--target",
+            &host,
+            "--bin",
+            CANARY,
+        ]);
         cargo.args(targets.iter().flat_map(|target| ["--bin", target]));
         // These targets need no storage code, which halves the build.
-        if targets.iter().all(|target| NETWORK_TARGETS.contains(&target.as_str())) {
+        if targets
+            .iter()
+            .all(|target| NETWORK_TARGETS.contains(&target.as_str()))
+        {
             cargo.arg("--no-default-features");
         }
         if !build.run_cargo(
@@ -223,7 +260,10 @@ impl Fuzzer {
         }
 
         // Another checkout may build its own while ours run.
-        let fuzzer = Fuzzer { root: root.join("fuzz"), work_dir: root.join("target/fuzz") };
+        let fuzzer = Fuzzer {
+            root: root.join("fuzz"),
+            work_dir: root.join("target/fuzz"),
+        };
         let binaries = fuzzer.create_scratch_dir("bin")?;
         for target in targets.iter().map(String::as_str).chain([CANARY]) {
             let cached_binary = build.target.join(&host).join("release").join(target);
@@ -238,7 +278,10 @@ impl Fuzzer {
 
     fn command(&self, target: &str) -> Command {
         let mut command = Command::new(self.work_dir.join("bin").join(target));
-        command.args(LIBFUZZER_OPTIONS).current_dir(&self.root).stdin(Stdio::null());
+        command
+            .args(LIBFUZZER_OPTIONS)
+            .current_dir(&self.root)
+            .stdin(Stdio::null());
         command
     }
 
@@ -275,7 +318,10 @@ impl Fuzzer {
     #[expect(clippy::disallowed_methods, reason = "automation, not the broker")]
     fn fuzz_target(&self, target: &str, options: &Options) -> Result<String> {
         let seeds = self.create_scratch_dir(&format!("seeds/{target}"))?;
-        let seeding = self.command(target).env("WALSER_FUZZ_SEEDS", &seeds).output()?;
+        let seeding = self
+            .command(target)
+            .env("WALSER_FUZZ_SEEDS", &seeds)
+            .output()?;
         if !seeding.status.success() {
             bail!(
                 "it did not write its seeds:\n{}",
@@ -300,13 +346,18 @@ impl Fuzzer {
 
         let stderr = String::from_utf8_lossy(&result.stderr);
         if !result.status.success() {
-            let input =
-                stderr.lines().rev().find_map(|line| line.split("Test unit written to ").nth(1));
+            let input = stderr
+                .lines()
+                .rev()
+                .find_map(|line| line.split("Test unit written to ").nth(1));
             let reproduce_command = match input {
                 Some(path) => format!("cargo xtask fuzz {target} --input {path}"),
                 None => format!("cargo xtask fuzz {target}"),
             };
-            bail!("a finding\n{}\n  to reproduce it: {reproduce_command}", output_excerpt(&stderr));
+            bail!(
+                "a finding\n{}\n  to reproduce it: {reproduce_command}",
+                output_excerpt(&stderr)
+            );
         }
 
         let runs = stderr
@@ -343,12 +394,19 @@ impl Fuzzer {
         let merged = self.create_scratch_dir(&format!("merged/{target}"))?;
         for directory in [seeds, corpus] {
             for path in list_files(directory)? {
-                std::fs::copy(&path, merged.join(path.file_name().context("a file's name")?))?;
+                std::fs::copy(
+                    &path,
+                    merged.join(path.file_name().context("a file's name")?),
+                )?;
             }
         }
 
         let existing = list_files(&merged)?;
-        let result = self.command(target).arg("-merge=1").args([&merged, new_inputs]).output()?;
+        let result = self
+            .command(target)
+            .arg("-merge=1")
+            .args([&merged, new_inputs])
+            .output()?;
         if !result.status.success() {
             bail!(
                 "the merge failed:\n{}",
@@ -370,7 +428,10 @@ impl Fuzzer {
             if corpus_bytes > CORPUS_BYTES_MAX {
                 break;
             }
-            std::fs::copy(&path, corpus.join(path.file_name().context("a file's name")?))?;
+            std::fs::copy(
+                &path,
+                corpus.join(path.file_name().context("a file's name")?),
+            )?;
             added_count += 1;
         }
         Ok(added_count)
@@ -392,7 +453,10 @@ fn file_size(path: &Path) -> u64 {
 
 /// The target triple of this machine.
 fn host_triple() -> Result<String> {
-    let version = Command::new("rustc").arg("-vV").output().context("rustc cannot be started")?;
+    let version = Command::new("rustc")
+        .arg("-vV")
+        .output()
+        .context("rustc cannot be started")?;
     let version = String::from_utf8_lossy(&version.stdout);
     let host = version.lines().find_map(|line| line.strip_prefix("host: "));
     Ok(host.context("rustc -vV names no host")?.to_owned())
@@ -404,5 +468,8 @@ fn output_excerpt(output: &str) -> String {
     let panic = lines.iter().position(|line| line.contains("panicked at"));
     let first_line = panic.unwrap_or_else(|| lines.len().saturating_sub(20));
     let excerpt = lines.iter().skip(first_line).take(20);
-    excerpt.map(|line| format!("  | {line}")).collect::<Vec<_>>().join("\n")
+    excerpt
+        .map(|line| format!("  | {line}"))
+        .collect::<Vec<_>>()
+        .join("\n")
 }

@@ -118,7 +118,10 @@ enum FileKind {
 /// Runs the subcommand.
 #[expect(clippy::disallowed_methods, reason = "xtask is not simulated")]
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
-    ensure!(arguments.is_empty(), "it takes no arguments, and writes {PAGE}");
+    ensure!(
+        arguments.is_empty(),
+        "it takes no arguments, and writes {PAGE}"
+    );
     let root = crate::paths::repo_root()?;
     std::fs::write(root.join(PAGE), render_page(&root)?)?;
     Ok(ExitCode::SUCCESS)
@@ -129,7 +132,9 @@ pub(crate) fn check(root: &Path, files: &[String]) -> Vec<String> {
     let mut problems = files_without_table(files);
     match render_page(root) {
         Ok(page) if std::fs::read_to_string(root.join(PAGE)).is_ok_and(|text| text == page) => {}
-        Ok(_) => problems.push(format!("{PAGE} is out of date; `cargo xtask limits` writes it")),
+        Ok(_) => problems.push(format!(
+            "{PAGE} is out of date; `cargo xtask limits` writes it"
+        )),
         Err(error) => problems.push(format!("{error:#}")),
     }
     problems
@@ -141,7 +146,11 @@ fn files_without_table(files: &[String]) -> Vec<String> {
         .iter()
         .filter(|file| file.starts_with("crates/protocols/") && file.ends_with("/limits.rs"))
         .filter(|file| !file.contains("/tests/"))
-        .filter(|file| TABLES.iter().all(|table| table.protocol_file != Some(file.as_str())))
+        .filter(|file| {
+            TABLES
+                .iter()
+                .all(|table| table.protocol_file != Some(file.as_str()))
+        })
         .map(|file| format!("{file} has no table in xtask/src/limits.rs"))
         .collect()
 }
@@ -178,7 +187,11 @@ fn render_rows(source: &str, peer: Option<&str>, kind: FileKind) -> Result<Strin
         let name = constant.name;
         let peer_cell = match peer {
             None => String::new(),
-            Some(peer) => match constant.comment.iter().find_map(|line| peer_default(peer, line)) {
+            Some(peer) => match constant
+                .comment
+                .iter()
+                .find_map(|line| peer_default(peer, line))
+            {
                 Some(default) => format!(" {default} |"),
                 None if kind == FileKind::Protocol => bail!(
                     "{name} needs a line `/// {peer}: DEFAULT.` for {PAGE}, or `// internal` at the end of its line"
@@ -189,7 +202,10 @@ fn render_rows(source: &str, peer: Option<&str>, kind: FileKind) -> Result<Strin
 
         let mut description = constant.comment.clone();
         description.retain(|line| !names_a_peer(line));
-        ensure!(!description.is_empty(), "{name} needs a doc comment that says what it limits");
+        ensure!(
+            !description.is_empty(),
+            "{name} needs a doc comment that says what it limits"
+        );
 
         let value = values::format_value(constant, &constants)
             .with_context(|| format!("xtask/src/limits/values.rs cannot compute {name}"))?;
@@ -199,11 +215,18 @@ fn render_rows(source: &str, peer: Option<&str>, kind: FileKind) -> Result<Strin
 }
 
 fn peer_default<'a>(peer: &str, line: &'a str) -> Option<&'a str> {
-    Some(line.strip_prefix(peer)?.strip_prefix(": ")?.trim_end_matches('.'))
+    Some(
+        line.strip_prefix(peer)?
+            .strip_prefix(": ")?
+            .trim_end_matches('.'),
+    )
 }
 
 fn names_a_peer(line: &str) -> bool {
-    TABLES.iter().filter_map(|table| table.peer).any(|peer| peer_default(peer, line).is_some())
+    TABLES
+        .iter()
+        .filter_map(|table| table.peer)
+        .any(|peer| peer_default(peer, line).is_some())
 }
 
 /// Finds the top-level constants in Rust source text, each with its doc comment. The expression of a constant that takes several lines is empty.
@@ -217,12 +240,16 @@ fn parse_constants(source: &str) -> Vec<Constant<'_>> {
         }
 
         let comment = std::mem::take(&mut comment);
-        let item = line.trim_start_matches("pub(crate) ").trim_start_matches("pub(super) ");
+        let item = line
+            .trim_start_matches("pub(crate) ")
+            .trim_start_matches("pub(super) ");
         let item = item.trim_start_matches("pub ").strip_prefix("const ");
         if let Some((name, rest)) = item.and_then(|item| item.split_once(": "))
             && !name.starts_with("fn ")
         {
-            let expression = rest.split_once(" = ").and_then(|(_, rest)| rest.split_once(';'));
+            let expression = rest
+                .split_once(" = ")
+                .and_then(|(_, rest)| rest.split_once(';'));
             constants.push(Constant {
                 name,
                 expression: expression.map_or("", |(expression, _)| expression),

@@ -42,7 +42,11 @@ struct Subcommand {
 }
 
 const SUBCOMMANDS: &[Subcommand] = &[
-    Subcommand { name: "ci", about: "what every change must pass", run: ci::run },
+    Subcommand {
+        name: "ci",
+        about: "what every change must pass",
+        run: ci::run,
+    },
     Subcommand {
         name: "full",
         about: "all checks in full size, or some of them; takes hours",
@@ -188,7 +192,10 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
 
-    let Some(subcommand) = SUBCOMMANDS.iter().find(|subcommand| subcommand.name == name) else {
+    let Some(subcommand) = SUBCOMMANDS
+        .iter()
+        .find(|subcommand| subcommand.name == name)
+    else {
         eprint!("no verb {name}\n\n{}", usage());
         return ExitCode::from(2);
     };

@@ -13,22 +13,56 @@ pub(crate) struct Program {
     pub package: &'static str,
 }
 
-pub(crate) const BUILDAH: Program = Program { name: "buildah", package: "buildah" };
+pub(crate) const BUILDAH: Program = Program {
+    name: "buildah",
+    package: "buildah",
+};
 /// libFuzzer is compiled from its source.
-pub(crate) const CXX: Program = Program { name: "c++", package: "g++" };
-pub(crate) const DEBOOTSTRAP: Program =
-    Program { name: "/usr/sbin/debootstrap", package: "debootstrap" };
-pub(crate) const DPKG: Program = Program { name: "dpkg-deb", package: "dpkg" };
+pub(crate) const CXX: Program = Program {
+    name: "c++",
+    package: "g++",
+};
+pub(crate) const DEBOOTSTRAP: Program = Program {
+    name: "/usr/sbin/debootstrap",
+    package: "debootstrap",
+};
+pub(crate) const DPKG: Program = Program {
+    name: "dpkg-deb",
+    package: "dpkg",
+};
 /// It makes the network of a cluster.
-pub(crate) const IP: Program = Program { name: "ip", package: "iproute2" };
-pub(crate) const CHROMIUM: Program =
-    Program { name: "chromium-headless-shell", package: "chromium-headless-shell" };
-pub(crate) const NPM: Program = Program { name: "npm", package: "npm" };
-pub(crate) const NSPAWN: Program = Program { name: "systemd-nspawn", package: "systemd-container" };
-pub(crate) const PGREP: Program = Program { name: "pgrep", package: "procps" };
-pub(crate) const PYTHON: Program = Program { name: "python3", package: "python3" };
-pub(crate) const SYSTEMD: Program = Program { name: "systemd-analyze", package: "systemd" };
-pub(crate) const VALGRIND: Program = Program { name: "valgrind", package: "valgrind" };
+pub(crate) const IP: Program = Program {
+    name: "ip",
+    package: "iproute2",
+};
+pub(crate) const CHROMIUM: Program = Program {
+    name: "chromium-headless-shell",
+    package: "chromium-headless-shell",
+};
+pub(crate) const NPM: Program = Program {
+    name: "npm",
+    package: "npm",
+};
+pub(crate) const NSPAWN: Program = Program {
+    name: "systemd-nspawn",
+    package: "systemd-container",
+};
+pub(crate) const PGREP: Program = Program {
+    name: "pgrep",
+    package: "procps",
+};
+pub(crate) const PYTHON: Program = Program {
+    name: "python3",
+    package: "python3",
+};
+pub(crate) const SYSTEMD: Program = Program {
+    name: "systemd-analyze",
+    package: "systemd",
+};
+pub(crate) const VALGRIND: Program = Program {
+    name: "valgrind",
+    package: "valgrind",
+};
 
 /// Installs what is missing with apt-get, as root or with a sudo that asks for no password.
 pub(crate) fn install(programs: &[&Program]) -> Result<()> {
@@ -42,10 +76,21 @@ pub(crate) fn install(programs: &[&Program]) -> Result<()> {
     }
 
     println!("    installing the Debian packages {}", missing.join(", "));
-    let advice = || format!("install by hand what the packages {} have", missing.join(", "));
-    for arguments in [&["update", "-qq"][..], &["install", "-y", "-qq", "--no-install-recommends"]]
-    {
-        let packages = if arguments.contains(&"install") { missing.as_slice() } else { &[] };
+    let advice = || {
+        format!(
+            "install by hand what the packages {} have",
+            missing.join(", ")
+        )
+    };
+    for arguments in [
+        &["update", "-qq"][..],
+        &["install", "-y", "-qq", "--no-install-recommends"],
+    ] {
+        let packages = if arguments.contains(&"install") {
+            missing.as_slice()
+        } else {
+            &[]
+        };
         let output = as_root("apt-get")
             .args(["-o", "DPkg::Lock::Timeout=300"])
             .args(arguments)
@@ -55,8 +100,11 @@ pub(crate) fn install(programs: &[&Program]) -> Result<()> {
             .with_context(advice)?;
         if !output.status.success() {
             let stderr = String::from_utf8_lossy(&output.stderr);
-            return Err(anyhow::anyhow!("apt-get {} failed: {stderr}", arguments.join(" ")))
-                .with_context(advice);
+            return Err(anyhow::anyhow!(
+                "apt-get {} failed: {stderr}",
+                arguments.join(" ")
+            ))
+            .with_context(advice);
         }
     }
 

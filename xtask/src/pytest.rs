@@ -10,12 +10,21 @@ use crate::python;
 
 const PROGRAM: &str = "compat/pinned_pytest.py";
 /// With these options pytest starts no broker, or has been given one.
-const WITHOUT_BUILD: [&str; 5] = ["--binary", "--collect-only", "--co", "--markers", "--fixtures"];
+const WITHOUT_BUILD: [&str; 5] = [
+    "--binary",
+    "--collect-only",
+    "--co",
+    "--markers",
+    "--fixtures",
+];
 
 /// Runs the subcommand; the arguments are pytest's own. Without a path, it looks at all of `compat`.
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
     let mut arguments = arguments.to_vec();
-    if !arguments.iter().any(|argument| argument.starts_with("compat")) {
+    if !arguments
+        .iter()
+        .any(|argument| argument.starts_with("compat"))
+    {
         arguments.insert(0, "compat".to_owned());
     }
     python::build_and_run(PROGRAM, &arguments, &WITHOUT_BUILD)
@@ -40,7 +49,9 @@ pub(crate) fn without_broker(selection: &str) -> Result<ExitCode> {
 ///
 /// The output is not captured, so a long check shows its progress and its figures.
 fn pytest_args(selection: &str, markers: &str) -> Vec<String> {
-    let tests = selection.split_whitespace().map(|test| format!("compat/{test}"));
+    let tests = selection
+        .split_whitespace()
+        .map(|test| format!("compat/{test}"));
     let options = ["--verbose", "--capture=no", "--no-header", "-m", markers];
     tests.chain(options.map(str::to_owned)).collect()
 }

@@ -34,7 +34,11 @@ pub fn run(arguments: &[String]) -> Result<ExitCode> {
     let mut architectures = Architecture::ALL.to_vec();
     let mut arguments = arguments.iter().map(String::as_str);
     while let Some(argument) = arguments.next() {
-        let mut value = || arguments.next().with_context(|| format!("{argument} needs a value"));
+        let mut value = || {
+            arguments
+                .next()
+                .with_context(|| format!("{argument} needs a value"))
+        };
         match argument {
             "--help" | "-h" => {
                 print!("{HELP}");
@@ -67,7 +71,9 @@ pub fn run(arguments: &[String]) -> Result<ExitCode> {
     );
 
     // Before the first build, which takes long.
-    architectures.iter().try_for_each(|architecture| architecture.install_cross_tools())?;
+    architectures
+        .iter()
+        .try_for_each(|architecture| architecture.install_cross_tools())?;
     packages::install(&[&BUILDAH, &DPKG, &PYTHON])?;
     if runs_checks {
         packages::install(&[&DEBOOTSTRAP, &NSPAWN, &PGREP])?;

@@ -69,7 +69,10 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
         [] => {
             let results = collect_results(&root)?;
             write(&page_path, &page::render(&results)?)?;
-            write(&json_path, &format!("{}\n", serde_json::to_string_pretty(&results)?))?;
+            write(
+                &json_path,
+                &format!("{}\n", serde_json::to_string_pretty(&results)?),
+            )?;
         }
         ["--render"] => write(&page_path, &page::render_from_json(&read(&json_path)?)?)?,
         ["--help" | "-h"] => print!("{HELP}"),
@@ -86,7 +89,10 @@ fn collect_results(root: &Path) -> Result<Value> {
     }
 
     let mut results = Map::new();
-    results.insert("date".to_owned(), json!(command_output(&["date", "-u", "+%Y-%m-%d"])?));
+    results.insert(
+        "date".to_owned(),
+        json!(command_output(&["date", "-u", "+%Y-%m-%d"])?),
+    );
     results.insert("commits".to_owned(), Value::Object(commits));
     results.insert("machine".to_owned(), json!(describe_machine()?));
 
@@ -100,16 +106,24 @@ fn collect_results(root: &Path) -> Result<Value> {
 
 fn describe_machine() -> Result<String> {
     let processor = read(Path::new("/proc/cpuinfo"))?;
-    let model = processor.lines().find_map(|line| line.strip_prefix("model name"));
+    let model = processor
+        .lines()
+        .find_map(|line| line.strip_prefix("model name"));
     let model = model.map_or("", |rest| rest.trim_start_matches([' ', '\t', ':']));
     let cores = std::thread::available_parallelism()?;
-    Ok(format!("{cores} cores of {model}, Linux {}", command_output(&["uname", "-r"])?))
+    Ok(format!(
+        "{cores} cores of {model}, Linux {}",
+        command_output(&["uname", "-r"])?
+    ))
 }
 
 /// The output of a program.
 fn command_output(command: &[&str]) -> Result<String> {
     let (program, arguments) = command.split_first().context("no program")?;
-    let output = Command::new(program).args(arguments).current_dir(paths::repo_root()?).output()?;
+    let output = Command::new(program)
+        .args(arguments)
+        .current_dir(paths::repo_root()?)
+        .output()?;
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 

@@ -101,7 +101,10 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
     }
 
     let is_series = options.seed_count.or(options.minutes).is_some();
-    ensure!(!is_series || options.seed.is_none(), "--seed runs one seed; --from begins a series");
+    ensure!(
+        !is_series || options.seed.is_none(),
+        "--seed runs one seed; --from begins a series"
+    );
     ensure!(
         is_series || (options.first_seed.is_none() && options.repetition == Repetition::Once),
         "--from and --twice need --seeds or --minutes"
@@ -109,7 +112,12 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
 
     let has_passed = if let Some(seed) = options.seed {
         let simulator = Simulator::build(options.profile)?;
-        simulator.command(seed).args(options.flags).arg("--history").status()?.success()
+        simulator
+            .command(seed)
+            .args(options.flags)
+            .arg("--history")
+            .status()?
+            .success()
     } else if is_series {
         let mut simulator = Simulator::build(options.profile)?;
         simulator.flags = options.flags;
@@ -131,7 +139,10 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
     } else {
         let simulator = Simulator::build(Profile::Debug)?;
         let sync_count_status = simulator.command(1).arg("--syncs").status()?;
-        ensure!(sync_count_status.success(), "the count of the syncs has failed");
+        ensure!(
+            sync_count_status.success(),
+            "the count of the syncs has failed"
+        );
 
         let summary = simulator.run_all(fixed_seeds()?.into_iter(), Repetition::Twice)?;
         let missing_counters = Vec::from_iter(
@@ -147,12 +158,21 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
         simulator.check_late_request_detection()?;
         summary.has_passed()
     };
-    Ok(if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if has_passed {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    })
 }
 
 fn fixed_seeds() -> Result<Vec<u64>> {
-    let lines = include_str!("../../sim/seeds.txt").lines().filter(|line| !line.starts_with('#'));
-    lines.filter_map(|line| line.split_whitespace().next()).map(|seed| Ok(seed.parse()?)).collect()
+    let lines = include_str!("../../sim/seeds.txt")
+        .lines()
+        .filter(|line| !line.starts_with('#'));
+    lines
+        .filter_map(|line| line.split_whitespace().next())
+        .map(|seed| Ok(seed.parse()?))
+        .collect()
 }
 
 struct Simulator {
@@ -173,8 +193,13 @@ impl Simulator {
         };
         let build_dir = root.join("target").join(profile_dir);
         ensure!(
-            commands::cargo(&["build", "--profile", cargo_profile, "--package", "walser-sim"])?
-                == ExitCode::SUCCESS,
+            commands::cargo(&[
+                "build",
+                "--profile",
+                cargo_profile,
+                "--package",
+                "walser-sim"
+            ])? == ExitCode::SUCCESS,
             "the simulator does not build"
         );
 
@@ -184,14 +209,27 @@ impl Simulator {
             .arg(&library)
             .arg(root.join("sim/seeded.c"))
             .status();
-        ensure!(cc_status.context("cannot start cc")?.success(), "sim/seeded.c does not compile");
-        Ok(Simulator { program: build_dir.join("walser-sim"), library, profile, flags: Vec::new() })
+        ensure!(
+            cc_status.context("cannot start cc")?.success(),
+            "sim/seeded.c does not compile"
+        );
+        Ok(Simulator {
+            program: build_dir.join("walser-sim"),
+            library,
+            profile,
+            flags: Vec::new(),
+        })
     }
 
     fn command(&self, seed: u64) -> Command {
         let mut command = Command::new("timeout");
-        command.args(["--foreground", SECONDS_MAX]).arg(&self.program).args(&self.flags);
-        command.env("LD_PRELOAD", &self.library).env("WALSER_SIM_SEED", seed.to_string());
+        command
+            .args(["--foreground", SECONDS_MAX])
+            .arg(&self.program)
+            .args(&self.flags);
+        command
+            .env("LD_PRELOAD", &self.library)
+            .env("WALSER_SIM_SEED", seed.to_string());
         command
     }
 
@@ -199,7 +237,10 @@ impl Simulator {
     /// Searches for a seed that loses a message when the nodes accept such requests. That seed has to pass when they reject them.
     fn check_late_request_detection(&self) -> Result<()> {
         for seed in 1..=LATE_REQUEST_SEEDS_MAX {
-            let output = self.command(seed).args([HOLD_REQUESTS, ACCEPT_LATE]).output()?;
+            let output = self
+                .command(seed)
+                .args([HOLD_REQUESTS, ACCEPT_LATE])
+                .output()?;
             let text = [output.stdout, output.stderr].concat();
             if String::from_utf8_lossy(&text).contains("has lost the confirmed message") {
                 println!("seed {seed} finds a late request if the link accepts it");
@@ -216,7 +257,10 @@ impl Simulator {
     /// Runs a seed, and returns its last line, which says whether it has passed.
     fn run_seed(&self, seed: u64) -> Result<String> {
         let output = self.command(seed).output()?;
-        let last = String::from_utf8_lossy(&output.stdout).lines().last().map(str::to_owned);
+        let last = String::from_utf8_lossy(&output.stdout)
+            .lines()
+            .last()
+            .map(str::to_owned);
         Ok(last.unwrap_or_else(|| format!("hung or crashed, with {}", output.status)))
     }
 
@@ -256,14 +300,22 @@ impl Simulator {
                 running -= 1;
                 let verdict = verdict?;
                 if !summary.add(&verdict)? {
-                    let debug_flag = if self.profile == Profile::Debug { " --debug" } else { "" };
+                    let debug_flag = if self.profile == Profile::Debug {
+                        " --debug"
+                    } else {
+                        ""
+                    };
                     let flags = String::from_iter(self.flags.iter().flat_map(|flag| [" ", flag]));
                     println!("cargo xtask sim --seed {seed}{debug_flag}{flags}    # {verdict}");
                 }
             }
         })?;
 
-        let SeedSummary { passed, failed, counter_sums: sums } = &summary;
+        let SeedSummary {
+            passed,
+            failed,
+            counter_sums: sums,
+        } = &summary;
         let sums = Vec::from_iter(sums.iter().map(|(name, sum)| format!("{name}={sum}")));
         println!("{passed} seeds passed, {failed} failed: {}", sums.join(" "));
         Ok(summary)

@@ -45,7 +45,10 @@ impl Outcome {
         let Outcome { name, seconds, .. } = self;
         let verdict = if self.passed { "passed" } else { "FAILED" };
         let cpu = self.cpu_seconds.map(|cpu| format!(", {cpu} s of CPU time"));
-        format!("{name:<13} {verdict} after {seconds} s{}", cpu.unwrap_or_default())
+        format!(
+            "{name:<13} {verdict} after {seconds} s{}",
+            cpu.unwrap_or_default()
+        )
     }
 }
 
@@ -67,8 +70,9 @@ pub(crate) fn run_one(step: &Step) -> Outcome {
     let start = Instant::now();
     let cpu_before = children_cpu_seconds();
 
-    let result =
-        packages::install(step.required_programs).context(NotBegun).and_then(|()| (step.run)());
+    let result = packages::install(step.required_programs)
+        .context(NotBegun)
+        .and_then(|()| (step.run)());
     if let Err(error) = &result {
         println!("{}: {error:#}", step.name);
     }
@@ -78,7 +82,9 @@ pub(crate) fn run_one(step: &Step) -> Outcome {
         has_begun: !result.as_ref().is_err_and(anyhow::Error::is::<NotBegun>),
         passed: result.is_ok_and(|code| code == ExitCode::SUCCESS),
         seconds: start.elapsed().as_secs(),
-        cpu_seconds: children_cpu_seconds().zip(cpu_before).map(|(after, before)| after - before),
+        cpu_seconds: children_cpu_seconds()
+            .zip(cpu_before)
+            .map(|(after, before)| after - before),
     };
     println!("== {}", outcome.summary_line());
     outcome
@@ -87,9 +93,14 @@ pub(crate) fn run_one(step: &Step) -> Outcome {
 /// Prints the table of a run that had `planned` checks. An error names those that failed.
 pub(crate) fn summarize(outcomes: &[Outcome], planned: usize) -> Result<()> {
     println!("\n{} of {planned} checks ran:", outcomes.len());
-    outcomes.iter().for_each(|outcome| println!("  {}", outcome.summary_line()));
-    let failed: Vec<&str> =
-        outcomes.iter().filter(|outcome| !outcome.passed).map(|outcome| outcome.name).collect();
+    outcomes
+        .iter()
+        .for_each(|outcome| println!("  {}", outcome.summary_line()));
+    let failed: Vec<&str> = outcomes
+        .iter()
+        .filter(|outcome| !outcome.passed)
+        .map(|outcome| outcome.name)
+        .collect();
     if !failed.is_empty() {
         bail!("failed: {}", failed.join(", "));
     }

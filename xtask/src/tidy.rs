@@ -95,8 +95,10 @@ const LAYERS: &[(&str, &[&str])] = &[
 ];
 
 /// The commands on README's first screen, which CI runs.
-const README_COMMANDS: [&str; 2] =
-    ["cargo run --features dev -- quickstart", "cargo test --workspace"];
+const README_COMMANDS: [&str; 2] = [
+    "cargo run --features dev -- quickstart",
+    "cargo test --workspace",
+];
 
 /// Runs `cargo xtask tidy`.
 pub fn run(arguments: &[String]) -> Result<ExitCode> {
@@ -113,7 +115,9 @@ pub fn check(root: &Path) -> Result<()> {
     let mut problems = check_layers(&workspace_dependencies(root)?);
     for file in &files {
         let path = root.join(file);
-        let Ok(text) = std::fs::read_to_string(&path) else { continue };
+        let Ok(text) = std::fs::read_to_string(&path) else {
+            continue;
+        };
         if file.ends_with(".rs") {
             problems.extend(check_header(file, &text));
             problems.extend(check_unfinished_code(file, &text));
@@ -127,13 +131,18 @@ pub fn check(root: &Path) -> Result<()> {
     let read = |name: &str| {
         std::fs::read_to_string(root.join(name)).with_context(|| format!("{name} is missing"))
     };
-    problems.extend(check_readme_commands(&read("README.md")?, &read(".ci/run")?));
+    problems.extend(check_readme_commands(
+        &read("README.md")?,
+        &read(".ci/run")?,
+    ));
 
     let sources: Vec<(String, String)> = files
         .iter()
         .filter(|file| file.ends_with(".rs"))
         .filter_map(|file| {
-            std::fs::read_to_string(root.join(file)).ok().map(|text| (file.clone(), text))
+            std::fs::read_to_string(root.join(file))
+                .ok()
+                .map(|text| (file.clone(), text))
         })
         .collect();
 
@@ -144,7 +153,11 @@ pub fn check(root: &Path) -> Result<()> {
     problems.extend(sharing::check(root)?);
     problems.extend(parts::check(&sources));
     problems.extend(ways::check(&read(ways::TABLE)?, &sources));
-    problems.extend(check_architecture_names(&read("ARCHITECTURE.md")?, &files, &sources));
+    problems.extend(check_architecture_names(
+        &read("ARCHITECTURE.md")?,
+        &files,
+        &sources,
+    ));
     problems.extend(limits::check(root, &files));
 
     if reliability_page::render_from_json(&read("docs/reliability.json")?)?
@@ -169,12 +182,22 @@ pub fn check(root: &Path) -> Result<()> {
 
 /// Files git knows of, relative to the root.
 fn tracked_files(root: &Path) -> Result<Vec<String>> {
-    let listing = Command::new("git").args(["ls-files"]).current_dir(root).output()?;
+    let listing = Command::new("git")
+        .args(["ls-files"])
+        .current_dir(root)
+        .output()?;
     if !listing.status.success() {
-        bail!("git ls-files failed: {}", String::from_utf8_lossy(&listing.stderr));
+        bail!(
+            "git ls-files failed: {}",
+            String::from_utf8_lossy(&listing.stderr)
+        );
     }
     let listing = String::from_utf8(listing.stdout).context("a file name is not UTF-8")?;
-    Ok(listing.lines().map(str::to_owned).filter(|file| root.join(file).exists()).collect())
+    Ok(listing
+        .lines()
+        .map(str::to_owned)
+        .filter(|file| root.join(file).exists())
+        .collect())
 }
 
 /// Maps each crate of the workspace to the workspace crates that it depends on, without dev-dependencies. The names lack the prefix `walser-`.
@@ -184,14 +207,21 @@ fn workspace_dependencies(root: &Path) -> Result<BTreeMap<String, BTreeSet<Strin
         .current_dir(root)
         .output()?;
     if !output.status.success() {
-        bail!("cargo metadata failed: {}", String::from_utf8_lossy(&output.stderr));
+        bail!(
+            "cargo metadata failed: {}",
+            String::from_utf8_lossy(&output.stderr)
+        );
     }
 
     let metadata: serde_json::Value = serde_json::from_slice(&output.stdout)?;
-    let packages = metadata["packages"].as_array().context("cargo metadata has no packages")?;
+    let packages = metadata["packages"]
+        .as_array()
+        .context("cargo metadata has no packages")?;
     let short_name = |name: &str| name.strip_prefix("walser-").unwrap_or(name).to_owned();
-    let workspace_crates: BTreeSet<&str> =
-        packages.iter().filter_map(|package| package["name"].as_str()).collect();
+    let workspace_crates: BTreeSet<&str> = packages
+        .iter()
+        .filter_map(|package| package["name"].as_str())
+        .collect();
 
     let mut dependencies_by_crate = BTreeMap::new();
     for package in packages {
@@ -216,8 +246,9 @@ fn check_layers(uses: &BTreeMap<String, BTreeSet<String>>) -> Vec<String> {
     let mut problems = Vec::new();
     for (name, uses) in uses {
         let Some(allowed) = table.get(name.as_str()) else {
-            problems
-                .push(format!("crate {name} has no row in the layer table of xtask/src/tidy.rs"));
+            problems.push(format!(
+                "crate {name} has no row in the layer table of xtask/src/tidy.rs"
+            ));
             continue;
         };
         for used in uses.iter().filter(|used| !allowed.contains(&used.as_str())) {
@@ -228,18 +259,27 @@ fn check_layers(uses: &BTreeMap<String, BTreeSet<String>>) -> Vec<String> {
 }
 
 fn check_header(file: &str, text: &str) -> Option<String> {
-    let has_header = text.lines().next().is_some_and(|first| first.starts_with("//!"));
+    let has_header = text
+        .lines()
+        .next()
+        .is_some_and(|first| first.starts_with("//!"));
     (!has_header).then(|| format!("{file} must open with //! and say what it owns"))
 }
 
 /// Reports each ignored test, and each macro that stands for unwritten code.
 fn check_unfinished_code(file: &str, text: &str) -> Vec<String> {
     // Split, so that this file does not report itself.
-    let markers =
-        ["#[ig".to_owned() + "nore", "to".to_owned() + "do!(", "unimple".to_owned() + "mented!("];
+    let markers = [
+        "#[ig".to_owned() + "nore",
+        "to".to_owned() + "do!(",
+        "unimple".to_owned() + "mented!(",
+    ];
     let mut problems = Vec::new();
     for (line_number, line) in (1..).zip(text.lines()) {
-        for marker in markers.iter().filter(|marker| line.contains(marker.as_str())) {
+        for marker in markers
+            .iter()
+            .filter(|marker| line.contains(marker.as_str()))
+        {
             problems.push(format!("{file}:{line_number} has {marker}"));
         }
     }
@@ -253,7 +293,9 @@ fn check_local_paths(file: &str, text: &str) -> Vec<String> {
     let mut problems = Vec::new();
     for (line_number, line) in (1..).zip(text.lines()) {
         if prefixes.iter().any(|prefix| line.contains(prefix.as_str())) {
-            problems.push(format!("{file}:{line_number} names a directory of one machine"));
+            problems.push(format!(
+                "{file}:{line_number} names a directory of one machine"
+            ));
         }
     }
     problems
@@ -288,7 +330,8 @@ fn inline_code(text: &str) -> Vec<String> {
 
     let code_spans = |paragraph: &str| {
         let code = paragraph.split('`').skip(1).step_by(2);
-        code.map(|name| name.split_whitespace().collect::<Vec<_>>().join(" ")).collect::<Vec<_>>()
+        code.map(|name| name.split_whitespace().collect::<Vec<_>>().join(" "))
+            .collect::<Vec<_>>()
     };
     prose.split("\n\n").flat_map(code_spans).collect()
 }
@@ -326,17 +369,33 @@ fn check_architecture_names(
     };
     let mut names = inline_code(text);
     names.retain(|name| !exists(name));
-    names.iter().map(|name| format!("ARCHITECTURE.md names {name}, which does not exist")).collect()
+    names
+        .iter()
+        .map(|name| format!("ARCHITECTURE.md names {name}, which does not exist"))
+        .collect()
 }
 
 /// Whether `name` looks like a path in the repository: `log.rs` or `crates/base/log`, but not `application/json`, `--key=a/b` or `/metrics`.
 fn is_path(name: &str) -> bool {
-    let top_dirs =
-        ["bench", "crates", "compat", "docs", "examples", "fuzz", "packaging", "sim", "xtask"];
-    let has_only_path_chars = name.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c));
+    let top_dirs = [
+        "bench",
+        "crates",
+        "compat",
+        "docs",
+        "examples",
+        "fuzz",
+        "packaging",
+        "sim",
+        "xtask",
+    ];
+    let has_only_path_chars = name
+        .chars()
+        .all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c));
     has_only_path_chars
         && (name.ends_with(".rs")
-            || name.split_once('/').is_some_and(|(first, _)| top_dirs.contains(&first)))
+            || name
+                .split_once('/')
+                .is_some_and(|(first, _)| top_dirs.contains(&first)))
 }
 
 /// Whether a file or a directory has this path, or ends with it.
@@ -366,10 +425,17 @@ fn is_type(name: &str) -> bool {
 /// Reports each relative Markdown link in `text` whose target is no file or directory of the repository.
 fn check_links(file: &str, text: &str, files: &[String]) -> Vec<String> {
     let mut problems = Vec::new();
-    for link in
-        text.split("](").skip(1).filter_map(|rest| rest.split_once(')')).map(|(link, _)| link)
+    for link in text
+        .split("](")
+        .skip(1)
+        .filter_map(|rest| rest.split_once(')'))
+        .map(|(link, _)| link)
     {
-        let path = link.split('#').next().unwrap_or_default().trim_end_matches('/');
+        let path = link
+            .split('#')
+            .next()
+            .unwrap_or_default()
+            .trim_end_matches('/');
         if path.is_empty() || path.contains("://") || path.contains(char::is_whitespace) {
             continue;
         }
@@ -386,7 +452,10 @@ fn check_links(file: &str, text: &str, files: &[String]) -> Vec<String> {
 
         let target = segments.join("/");
         let dir_prefix = format!("{target}/");
-        if !files.iter().any(|file| *file == target || file.starts_with(&dir_prefix)) {
+        if !files
+            .iter()
+            .any(|file| *file == target || file.starts_with(&dir_prefix))
+        {
             problems.push(format!("{file} links to {link}, which does not exist"));
         }
     }
@@ -400,19 +469,27 @@ fn check_disabled_tests(
     sources: &[(String, String)],
 ) -> Vec<String> {
     let source_dir = manifest.replace("Cargo.toml", "src/");
-    let lib_section =
-        manifest_text.split("\n[").find(|table| table.starts_with("lib]")).unwrap_or_default();
+    let lib_section = manifest_text
+        .split("\n[")
+        .find(|table| table.starts_with("lib]"))
+        .unwrap_or_default();
 
     let mut problems = Vec::new();
-    for (file, source) in sources.iter().filter(|(file, _)| file.starts_with(&source_dir)) {
+    for (file, source) in sources
+        .iter()
+        .filter(|(file, _)| file.starts_with(&source_dir))
+    {
         let has_test = source.contains("#[test]") || source.contains("#[tokio::test");
-        let fences =
-            source.lines().filter(|line| line.contains("/// ```") || line.contains("//! ```"));
+        let fences = source
+            .lines()
+            .filter(|line| line.contains("/// ```") || line.contains("//! ```"));
         let has_example = fences.step_by(2).any(|opening| !opening.ends_with("text"));
 
         for (setting, is_needed) in [("test = false", has_test), ("doctest = false", has_example)] {
             if is_needed && lib_section.lines().any(|line| line == setting) {
-                problems.push(format!("{file} has a test; remove `{setting}` from {manifest}"));
+                problems.push(format!(
+                    "{file} has a test; remove `{setting}` from {manifest}"
+                ));
             }
         }
     }

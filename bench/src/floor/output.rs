@@ -66,8 +66,10 @@ impl ResponseBuffer {
     /// Writes as much as the socket accepts: buffered bytes with `send`, and the file ranges between them with `sendfile`. Returns true if something is left.
     pub(super) fn flush(&mut self, mut stream: &TcpStream) -> io::Result<bool> {
         loop {
-            let chunk_end =
-                self.ranges.front().map_or(self.bytes.len(), |range| range.buffer_position);
+            let chunk_end = self
+                .ranges
+                .front()
+                .map_or(self.bytes.len(), |range| range.buffer_position);
             let sent = if self.written < chunk_end {
                 let bytes = self.bytes.get(self.written..chunk_end).unwrap_or_default();
                 if self.ranges.is_empty() {

@@ -28,10 +28,17 @@ struct BatchLocation {
 }
 
 impl Partition {
-    #[expect(clippy::disallowed_methods, reason = "the floor server is not part of the broker")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the floor server is not part of the broker"
+    )]
     pub(super) fn create(path: &Path, file_bytes_max: u64) -> io::Result<Self> {
-        let file =
-            OpenOptions::new().read(true).write(true).create(true).truncate(true).open(path)?;
+        let file = OpenOptions::new()
+            .read(true)
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .open(path)?;
         Ok(Partition {
             file: Rc::new(file),
             position: 0,
@@ -47,7 +54,11 @@ impl Partition {
         if self.position + len > self.file_bytes_max {
             // Batches of the previous lap after this position would never be overwritten, and
             // would stay the oldest forever.
-            while self.batches.front().is_some_and(|oldest| oldest.position >= self.position) {
+            while self
+                .batches
+                .front()
+                .is_some_and(|oldest| oldest.position >= self.position)
+            {
                 self.batches.pop_front();
             }
             self.position = 0;
@@ -61,8 +72,11 @@ impl Partition {
         }
 
         self.file.write_all_at(batch, self.position)?;
-        let location =
-            BatchLocation { base_offset: self.next_offset, position: self.position, len };
+        let location = BatchLocation {
+            base_offset: self.next_offset,
+            position: self.position,
+            len,
+        };
         self.batches.push_back(location);
         self.position += len;
         self.next_offset += record_count;
@@ -71,15 +85,21 @@ impl Partition {
 
     /// The first offset that can be read.
     pub(super) fn log_start(&self) -> i64 {
-        self.batches.front().map_or(self.next_offset, |oldest| oldest.base_offset)
+        self.batches
+            .front()
+            .map_or(self.next_offset, |oldest| oldest.base_offset)
     }
 
     /// Appends whole batches to `out`, starting with the one that contains `offset`. Returns their
     /// length in bytes. The batches are contiguous in the file and take at most `bytes_max`, except
     /// that at least one is returned.
     pub(super) fn read(&self, offset: i64, bytes_max: u64, out: &mut ResponseBuffer) -> usize {
-        let next_index = self.batches.partition_point(|location| location.base_offset <= offset);
-        let Some(first_batch) = next_index.checked_sub(1).and_then(|index| self.batches.get(index))
+        let next_index = self
+            .batches
+            .partition_point(|location| location.base_offset <= offset);
+        let Some(first_batch) = next_index
+            .checked_sub(1)
+            .and_then(|index| self.batches.get(index))
         else {
             return 0;
         };
@@ -100,7 +120,10 @@ impl Partition {
 }
 
 #[cfg(test)]
-#[expect(clippy::disallowed_methods, reason = "the floor server is not part of the broker")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the floor server is not part of the broker"
+)]
 mod tests {
     use super::*;
     use std::io::Read;

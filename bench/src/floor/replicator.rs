@@ -3,7 +3,10 @@
 //! A group has all requests that the leader has received since the last one. The leader sends it to the
 //! followers, syncs its own copy meanwhile, and then waits for one byte from each. All write past the page cache
 //! into a file that has its blocks already, which is the fastest way to a disk.
-#![expect(clippy::disallowed_methods, reason = "the floor server is not part of the broker")]
+#![expect(
+    clippy::disallowed_methods,
+    reason = "the floor server is not part of the broker"
+)]
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -34,7 +37,11 @@ impl Replicator {
             stream.set_nodelay(true).map(|()| stream)
         };
         let followers = followers.iter().map(connect).collect::<io::Result<_>>()?;
-        Ok(Replicator { file: SyncedFile::create(dir)?, followers, pending: vec![0; HEAD_LEN] })
+        Ok(Replicator {
+            file: SyncedFile::create(dir)?,
+            followers,
+            pending: vec![0; HEAD_LEN],
+        })
     }
 
     /// Adds a request to the next commit.
@@ -51,11 +58,17 @@ impl Replicator {
 
         let length_prefix = u32::try_from(len).map_err(io::Error::other)?.to_be_bytes();
         self.pending[..HEAD_LEN].copy_from_slice(&length_prefix);
-        self.followers.iter_mut().try_for_each(|follower| follower.write_all(&self.pending))?;
-        self.file.aligned_buffer(len).copy_from_slice(&self.pending[HEAD_LEN..]);
+        self.followers
+            .iter_mut()
+            .try_for_each(|follower| follower.write_all(&self.pending))?;
+        self.file
+            .aligned_buffer(len)
+            .copy_from_slice(&self.pending[HEAD_LEN..]);
         self.file.write_and_sync(len)?;
         self.pending.truncate(HEAD_LEN);
-        self.followers.iter_mut().try_for_each(|follower| follower.read_exact(&mut [0]))
+        self.followers
+            .iter_mut()
+            .try_for_each(|follower| follower.read_exact(&mut [0]))
     }
 }
 
@@ -92,13 +105,18 @@ impl SyncedFile {
         let file = File::create(dir.join("synced"))?;
         // A file system without direct writes takes them through the page cache.
         let _ = rustix::fs::fcntl_setfl(&file, OFlags::DIRECT);
-        let mut file = SyncedFile { file, position: 0, memory: Vec::new() };
+        let mut file = SyncedFile {
+            file,
+            position: 0,
+            memory: Vec::new(),
+        };
         file.write_and_sync(FILE_BYTES).map(|()| file)
     }
 
     /// A page-aligned buffer of `len` bytes for the next write.
     fn aligned_buffer(&mut self, len: usize) -> &mut [u8] {
-        self.memory.resize(self.memory.len().max(len + 2 * PAGE_BYTES), 0);
+        self.memory
+            .resize(self.memory.len().max(len + 2 * PAGE_BYTES), 0);
         let skip = self.memory.as_ptr().align_offset(PAGE_BYTES);
         &mut self.memory[skip..skip + len]
     }
@@ -112,7 +130,8 @@ impl SyncedFile {
         if self.position + len > FILE_BYTES {
             self.position = 0;
         }
-        self.file.write_all_at(&self.memory[padding..padding + len], self.position as u64)?;
+        self.file
+            .write_all_at(&self.memory[padding..padding + len], self.position as u64)?;
         self.position += len;
         self.file.sync_data()
     }

@@ -76,7 +76,10 @@ pub(super) struct WaitingFetch {
 }
 
 impl Store {
-    #[expect(clippy::disallowed_methods, reason = "the floor server is not part of the broker")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the floor server is not part of the broker"
+    )]
     pub(super) fn new(options: &FloorOptions, address: SocketAddr) -> io::Result<Self> {
         std::fs::create_dir_all(&options.dir)?;
         Ok(Store {
@@ -105,7 +108,9 @@ impl Store {
         let version = head.int16()?;
         let correlation_id = head.int32()?;
         if key == ApiKey::Produce.number() && version == PRODUCE_VERSION {
-            return self.produce(request, correlation_id, out).map(|()| Handled::Done);
+            return self
+                .produce(request, correlation_id, out)
+                .map(|()| Handled::Done);
         }
 
         let mut bytes = Bytes::copy_from_slice(request);
@@ -116,7 +121,11 @@ impl Store {
                 let request = FetchRequest::decode_exact(bytes, version).ok()?;
                 let max_wait_ns = u64::try_from(request.max_wait_ms).unwrap_or(0) * 1_000_000;
                 let deadline_ns = clock::now_ns() + max_wait_ns;
-                let fetch = WaitingFetch { correlation_id, request, deadline_ns };
+                let fetch = WaitingFetch {
+                    correlation_id,
+                    request,
+                    deadline_ns,
+                };
                 if max_wait_ns > 0 && !self.can_complete(&fetch, 0) {
                     return Some(Handled::Park(fetch));
                 }
@@ -125,8 +134,11 @@ impl Store {
             ApiKey::ApiVersions => {
                 // Like a broker, respond in version 0 if the version is unknown.
                 let is_supported = ApiVersionsRequest::VERSIONS.contains(&version);
-                let code =
-                    if is_supported { ErrorCode::None } else { ErrorCode::UnsupportedVersion };
+                let code = if is_supported {
+                    ErrorCode::None
+                } else {
+                    ErrorCode::UnsupportedVersion
+                };
                 let response = api_versions(code);
                 put_response(
                     out,
@@ -364,7 +376,10 @@ impl Store {
         response
     }
 
-    #[expect(clippy::disallowed_methods, reason = "the floor server is not part of the broker")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the floor server is not part of the broker"
+    )]
     fn delete_topics(&mut self, request: &DeleteTopicsRequest) -> DeleteTopicsResponse {
         let mut response = DeleteTopicsResponse::default();
         for name in &request.topic_names {
@@ -407,9 +422,15 @@ impl Store {
                     ..ListOffsetsPartitionResponse::default()
                 }
             });
-            ListOffsetsTopicResponse { name: topic.name.clone(), partitions: responses.collect() }
+            ListOffsetsTopicResponse {
+                name: topic.name.clone(),
+                partitions: responses.collect(),
+            }
         });
-        ListOffsetsResponse { topics: topics.collect(), ..ListOffsetsResponse::default() }
+        ListOffsetsResponse {
+            topics: topics.collect(),
+            ..ListOffsetsResponse::default()
+        }
     }
 
     fn find_coordinator(&self) -> FindCoordinatorResponse {
@@ -427,7 +448,10 @@ impl Store {
         let member_id = Str::from(format!("member-{}", self.joined_members));
         JoinGroupResponse {
             generation_id: 1,
-            protocol_name: request.protocols.first().map(|protocol| protocol.name.clone()),
+            protocol_name: request
+                .protocols
+                .first()
+                .map(|protocol| protocol.name.clone()),
             leader: member_id.clone(),
             member_id,
             ..JoinGroupResponse::default()
@@ -513,17 +537,23 @@ fn offset_commit(
 ) -> OffsetCommitResponse {
     let mut code = || check_injected_error(injected_error).err().unwrap_or(0);
     let topics = request.topics.iter().map(|topic| {
-        let partitions = topic.partitions.iter().map(|partition| OffsetCommitResponsePartition {
-            partition_index: partition.partition_index,
-            error_code: code(),
-        });
+        let partitions = topic
+            .partitions
+            .iter()
+            .map(|partition| OffsetCommitResponsePartition {
+                partition_index: partition.partition_index,
+                error_code: code(),
+            });
         OffsetCommitResponseTopic {
             name: topic.name.clone(),
             partitions: partitions.collect(),
             ..OffsetCommitResponseTopic::default()
         }
     });
-    OffsetCommitResponse { topics: topics.collect(), ..OffsetCommitResponse::default() }
+    OffsetCommitResponse {
+        topics: topics.collect(),
+        ..OffsetCommitResponse::default()
+    }
 }
 
 /// Counts down the successes before a test's injected error, and returns its code from then on.

@@ -74,7 +74,11 @@ impl Connection {
         }
         head[CORRELATION_ID_POSITION..].copy_from_slice(&self.correlation_id.to_be_bytes());
         self.in_flight.push_back((self.correlation_id, request));
-        self.unsent.push_back(QueuedFrame { head, frame, bytes_written: 0 });
+        self.unsent.push_back(QueuedFrame {
+            head,
+            frame,
+            bytes_written: 0,
+        });
     }
 
     /// Writes as many queued frames as the socket accepts. Returns what to poll the socket for if that has changed, because the socket has become full or has drained.
@@ -91,7 +95,9 @@ impl Connection {
                 let tail = tail
                     .get(unsent.bytes_written.saturating_sub(front.len())..)
                     .unwrap_or_default();
-                let front = front.get(unsent.bytes_written.max(HEAD_LEN)..).unwrap_or_default();
+                let front = front
+                    .get(unsent.bytes_written.max(HEAD_LEN)..)
+                    .unwrap_or_default();
                 total_len += head.len() + front.len() + tail.len();
                 frame_slices.copy_from_slice(&[head, front, tail].map(IoSlice::new));
                 slice_count += 3;
@@ -110,7 +116,11 @@ impl Connection {
 
         let changed = is_socket_full != self.is_write_blocked;
         self.is_write_blocked = is_socket_full;
-        Ok(changed.then_some(if is_socket_full { Interest::ReadWrite } else { Interest::Read }))
+        Ok(changed.then_some(if is_socket_full {
+            Interest::ReadWrite
+        } else {
+            Interest::Read
+        }))
     }
 
     /// Removes `written` bytes from the front of the queue of unsent frames.
@@ -156,7 +166,9 @@ impl Connection {
         &mut self,
         reply: &'a [u8],
     ) -> Result<(InFlight, &'a [u8]), BenchError> {
-        let response = reply.split_first_chunk().map(|(id, body)| (i32::from_be_bytes(*id), body));
+        let response = reply
+            .split_first_chunk()
+            .map(|(id, body)| (i32::from_be_bytes(*id), body));
         match (response, self.in_flight.pop_front()) {
             (Some((id, body)), Some((expected, request))) if id == expected => Ok((request, body)),
             (actual, expected) => Err(BenchError::Protocol(format!(

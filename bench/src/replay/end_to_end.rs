@@ -46,11 +46,17 @@ impl EndToEnd {
         leaders: &Leaders,
     ) -> Result<Self, BenchError> {
         // The defaults of a consumer: 1 MiB per partition and 50 MiB in total.
-        let limits =
-            FetchLimits { max_wait_ms: 500, max_bytes: 50 << 20, partition_max_bytes: 1 << 20 };
+        let limits = FetchLimits {
+            max_wait_ms: 500,
+            max_bytes: 50 << 20,
+            partition_max_bytes: 1 << 20,
+        };
         let connections = leaders.count() * consumers as usize;
         let consumer = |connection| {
-            let partitions = leaders.assignment_of(connection, connections).partitions.to_vec();
+            let partitions = leaders
+                .assignment_of(connection, connections)
+                .partitions
+                .to_vec();
             let mut frame = FetchFrame::new(&workload.topic, &partitions, limits)?;
             let first_offset_of =
                 |partition: &u32| first_offsets.get(*partition as usize).copied().unwrap_or(0);
@@ -58,7 +64,11 @@ impl EndToEnd {
             for (index, offset) in offsets.iter().enumerate() {
                 frame.set_offset(index, *offset);
             }
-            Ok(Consumer { frame, partitions, offsets })
+            Ok(Consumer {
+                frame,
+                partitions,
+                offsets,
+            })
         };
 
         Ok(EndToEnd {
@@ -67,7 +77,9 @@ impl EndToEnd {
             has_started: false,
             records_per_batch: i64::from(workload.batch.records),
             first_offsets: first_offsets.to_vec(),
-            consumers: (0..connections).map(consumer).collect::<Result<_, BenchError>>()?,
+            consumers: (0..connections)
+                .map(consumer)
+                .collect::<Result<_, BenchError>>()?,
             acked_batches: vec![0; workload.partitions as usize],
         })
     }
@@ -85,12 +97,16 @@ impl EndToEnd {
 
     /// Whether a consumer has received everything that was acknowledged.
     fn is_caught_up(&self, consumer: &Consumer) -> bool {
-        consumer.partitions.iter().zip(&consumer.offsets).all(|(partition, offset)| {
-            let index = *partition as usize;
-            let first_offset = self.first_offsets.get(index);
-            let acked = self.acked_batches.get(index);
-            offset - first_offset.unwrap_or(&0) >= acked.unwrap_or(&0) * self.records_per_batch
-        })
+        consumer
+            .partitions
+            .iter()
+            .zip(&consumer.offsets)
+            .all(|(partition, offset)| {
+                let index = *partition as usize;
+                let first_offset = self.first_offsets.get(index);
+                let acked = self.acked_batches.get(index);
+                offset - first_offset.unwrap_or(&0) >= acked.unwrap_or(&0) * self.records_per_batch
+            })
     }
 
     /// Records the end-to-end latency of each batch in a consumer's Fetch response, and advances its offsets.
@@ -102,7 +118,9 @@ impl EndToEnd {
         now: u64,
         context: &mut Context,
     ) -> Result<(), BenchError> {
-        let Some(consumer) = self.consumers.get_mut(consumer_index) else { return Ok(()) };
+        let Some(consumer) = self.consumers.get_mut(consumer_index) else {
+            return Ok(());
+        };
         let mut unexpected_batch = None;
         for_each_partition(body, |fetched| {
             if fetched.error_code != 0 {
@@ -111,9 +129,17 @@ impl EndToEnd {
             }
 
             let partition_index = fetched.index as usize;
-            let Ok(slot) = consumer.partitions.binary_search(&fetched.index) else { return };
-            let Some(offset) = consumer.offsets.get_mut(slot) else { return };
-            let first_offset = self.first_offsets.get(partition_index).copied().unwrap_or(0);
+            let Ok(slot) = consumer.partitions.binary_search(&fetched.index) else {
+                return;
+            };
+            let Some(offset) = consumer.offsets.get_mut(slot) else {
+                return;
+            };
+            let first_offset = self
+                .first_offsets
+                .get(partition_index)
+                .copied()
+                .unwrap_or(0);
             for batch in batches(fetched.records) {
                 // A fetch from the middle of a batch returns the whole batch.
                 if batch.base_offset < *offset {
@@ -124,7 +150,8 @@ impl EndToEnd {
                     usize::try_from((batch.base_offset - first_offset) / self.records_per_batch)
                         .ok();
                 match batch_index.and_then(|batch_index| {
-                    self.producers.intended_time_of(partition_index, batch_index)
+                    self.producers
+                        .intended_time_of(partition_index, batch_index)
                 }) {
                     Some(intended_at) if batch.base_offset == *offset => {
                         context.stats.record_delivery(intended_at, now, batch.bytes);
@@ -186,7 +213,8 @@ impl Load for EndToEnd {
                 }
             };
 
-            self.producers.on_produce_response(request, body, now, context, check_offset)?;
+            self.producers
+                .on_produce_response(request, body, now, context, check_offset)?;
             return match misplaced_batch {
                 None => Ok(()),
                 Some((partition, offset)) => Err(BenchError::Protocol(format!(
@@ -197,8 +225,10 @@ impl Load for EndToEnd {
 
         context.stats.record_other_request();
         self.on_fetch_response(consumer_index, body, now, context)?;
-        let caught_up =
-            self.consumers.get(consumer_index).is_some_and(|consumer| self.is_caught_up(consumer));
+        let caught_up = self
+            .consumers
+            .get(consumer_index)
+            .is_some_and(|consumer| self.is_caught_up(consumer));
         if !(context.stopping && caught_up && self.producers.outstanding() == 0) {
             self.send_fetch(consumer_index, now, context);
         }
@@ -206,6 +236,10 @@ impl Load for EndToEnd {
     }
 
     fn is_done(&self, context: &Context) -> bool {
-        context.in_flight == 0 && self.consumers.iter().all(|consumer| self.is_caught_up(consumer))
+        context.in_flight == 0
+            && self
+                .consumers
+                .iter()
+                .all(|consumer| self.is_caught_up(consumer))
     }
 }

@@ -41,14 +41,19 @@ impl Fetch {
         leaders: &Leaders,
     ) -> Result<Self, BenchError> {
         let max_bytes = i32::try_from(response_bytes).unwrap_or(i32::MAX);
-        let limits = FetchLimits { max_wait_ms: 500, max_bytes, partition_max_bytes: max_bytes };
+        let limits = FetchLimits {
+            max_wait_ms: 500,
+            max_bytes,
+            partition_max_bytes: max_bytes,
+        };
         let mut readers = Vec::new();
         let connections = workload.connections as usize;
         let window = window as usize;
 
         for reader_index in 0..connections * window {
-            let leader_partitions =
-                leaders.assignment_of(reader_index / window, connections).partitions;
+            let leader_partitions = leaders
+                .assignment_of(reader_index / window, connections)
+                .partitions;
             let partition = leader_partitions
                 .get(reader_index % leader_partitions.len().max(1))
                 .copied()
@@ -62,7 +67,13 @@ impl Fetch {
 
         let schedule = rate_max.and_then(|rate| Schedule::new(Arrivals::Constant { rate }));
         let waiting = VecDeque::new();
-        Ok(Fetch { has_started: false, schedule, waiting, readers, window })
+        Ok(Fetch {
+            has_started: false,
+            schedule,
+            waiting,
+            readers,
+            window,
+        })
     }
 
     /// Sends the next request of a reader, immediately or when the schedule allows it.
@@ -127,7 +138,9 @@ impl Load for Fetch {
     ) -> Result<(), BenchError> {
         context.stats.record_request(request.intended_at, now);
         let reader_index = request.tag as usize;
-        let Some(reader) = self.readers.get_mut(reader_index) else { return Ok(()) };
+        let Some(reader) = self.readers.get_mut(reader_index) else {
+            return Ok(());
+        };
         let mut stuck_offset = None;
         for_each_partition(body, |fetched| {
             if fetched.error_code != 0 {

@@ -61,7 +61,13 @@ pub(super) fn for_each_partition<'a>(
             let _preferred_replica = body.int32()?;
             let len = body.length()?;
             let records = body.take(len)?;
-            visit(FetchedPartition { error_code, index, high_watermark, log_start, records });
+            visit(FetchedPartition {
+                error_code,
+                index,
+                high_watermark,
+                log_start,
+                records,
+            });
         }
     }
     Some(())
@@ -94,15 +100,26 @@ mod tests {
 
     #[test]
     fn truncated_batches_are_skipped() {
-        let shape = BatchShape { records: 3, value_bytes: 10 };
+        let shape = BatchShape {
+            records: 3,
+            value_bytes: 10,
+        };
         let batch = frames::build_batch(shape, 1).unwrap();
         let mut records = [&batch[..], &batch[..], &batch[..]].concat();
         records[batch.len() + 7] = 3;
 
         let len = batch.len() as u64;
         let expected = [
-            FetchedBatch { base_offset: 0, next_offset: 3, bytes: len },
-            FetchedBatch { base_offset: 3, next_offset: 6, bytes: len },
+            FetchedBatch {
+                base_offset: 0,
+                next_offset: 3,
+                bytes: len,
+            },
+            FetchedBatch {
+                base_offset: 3,
+                next_offset: 6,
+                bytes: len,
+            },
         ];
         for cut in 1..=batch.len() {
             let found: Vec<FetchedBatch> = batches(&records[..3 * batch.len() - cut]).collect();

@@ -68,7 +68,10 @@ struct Member {
 
 /// Asks for a coordinator until there is one. A broker may first have to create the offsets topic.
 pub(super) fn wait_for_coordinator(control: &mut BlockingClient) -> Result<(), BenchError> {
-    let request = FindCoordinatorRequest { key: "bench-0".into(), ..Default::default() };
+    let request = FindCoordinatorRequest {
+        key: "bench-0".into(),
+        ..Default::default()
+    };
     let mut code = 0;
     for _ in 0..ATTEMPTS {
         code = control.call(&request, FIND_COORDINATOR_VERSION)?.error_code;
@@ -110,7 +113,9 @@ impl Groups {
         context: &mut Context,
     ) -> Result<(), BenchError> {
         let group_id = self.group_id(member_index);
-        let Some(member) = self.members.get_mut(member_index) else { return Ok(()) };
+        let Some(member) = self.members.get_mut(member_index) else {
+            return Ok(());
+        };
         member.stable = false;
         let request = JoinGroupRequest {
             group_id,
@@ -125,7 +130,11 @@ impl Groups {
             ..JoinGroupRequest::default()
         };
         context.send(
-            InFlight { connection: member_index, intended_at: now, tag: JOIN_TAG },
+            InFlight {
+                connection: member_index,
+                intended_at: now,
+                tag: JOIN_TAG,
+            },
             encode_frame(&request, JOIN_GROUP_VERSION)?,
         );
         Ok(())
@@ -201,7 +210,11 @@ impl Groups {
         }
 
         context.send(
-            InFlight { connection: member, intended_at: now, tag: SYNC_TAG },
+            InFlight {
+                connection: member,
+                intended_at: now,
+                tag: SYNC_TAG,
+            },
             encode_frame(&sync, SYNC_GROUP_VERSION)?,
         );
         Ok(())
@@ -296,7 +309,11 @@ impl Load for Groups {
                 && let Some(commit) = member.commit.as_ref().filter(|_| self.all_stable)
             {
                 context.send(
-                    InFlight { connection: committer, intended_at: due, tag: COMMIT_TAG },
+                    InFlight {
+                        connection: committer,
+                        intended_at: due,
+                        tag: COMMIT_TAG,
+                    },
                     commit.clone(),
                 );
             }
@@ -305,7 +322,11 @@ impl Load for Groups {
                 && let Some(heartbeat) = member.heartbeat.as_ref().filter(|_| member.stable)
             {
                 context.send(
-                    InFlight { connection: heartbeater, intended_at: due, tag: HEARTBEAT_TAG },
+                    InFlight {
+                        connection: heartbeater,
+                        intended_at: due,
+                        tag: HEARTBEAT_TAG,
+                    },
                     heartbeat.clone(),
                 );
             }
@@ -370,7 +391,9 @@ impl Load for Groups {
                 }
                 Ok(())
             }
-            other => Err(BenchError::Protocol(format!("response to unknown request kind {other}"))),
+            other => Err(BenchError::Protocol(format!(
+                "response to unknown request kind {other}"
+            ))),
         }
     }
 

@@ -23,6 +23,8 @@ impl Load for Idle {
         _: u64,
         _: &mut Context,
     ) -> Result<(), BenchError> {
-        Err(BenchError::Protocol("unexpected response on an idle connection".to_owned()))
+        Err(BenchError::Protocol(
+            "unexpected response on an idle connection".to_owned(),
+        ))
     }
 }

@@ -40,12 +40,15 @@ impl Produce {
     /// Encodes all Produce requests of a workload in advance. Each connection rotates through the frames for its partitions, and equal frames are shared.
     pub(super) fn new(workload: &Workload, leaders: &Leaders) -> Result<Self, BenchError> {
         let (arrivals, per_request) = match workload.mode {
-            Mode::Produce { arrivals, partitions_per_request } => {
-                (arrivals, partitions_per_request)
-            }
+            Mode::Produce {
+                arrivals,
+                partitions_per_request,
+            } => (arrivals, partitions_per_request),
             Mode::EndToEnd { arrivals, .. } => (arrivals, 1),
             Mode::Fetch { .. } | Mode::Idle | Mode::Groups { .. } => {
-                return Err(BenchError::Workload("this mode does not produce".to_owned()));
+                return Err(BenchError::Workload(
+                    "this mode does not produce".to_owned(),
+                ));
             }
         };
 
@@ -56,8 +59,11 @@ impl Produce {
         let connections = workload.connections as usize;
 
         for connection in 0..connections {
-            let mut rotation =
-                FrameRotation { frames: Vec::new(), partitions: Vec::new(), next: 0 };
+            let mut rotation = FrameRotation {
+                frames: Vec::new(),
+                partitions: Vec::new(),
+                next: 0,
+            };
             for partition_set in
                 partition_sets(leaders.assignment_of(connection, connections), per_request)
             {
@@ -105,7 +111,11 @@ impl Produce {
 
     /// When the batch with this index in a partition was due to be sent.
     pub(super) fn intended_time_of(&self, partition: usize, batch_index: usize) -> Option<u64> {
-        self.intended_times.as_ref()?.get(partition)?.get(batch_index).copied()
+        self.intended_times
+            .as_ref()?
+            .get(partition)?
+            .get(batch_index)
+            .copied()
     }
 
     /// Requests without a response.
@@ -115,9 +125,18 @@ impl Produce {
 
     /// Sends a connection's next Produce request. Remembers when it was due, if end-to-end latency is measured.
     fn send(&mut self, connection: usize, intended_at: u64, context: &mut Context) {
-        let Some(rotation) = self.rotations.get_mut(connection) else { return };
+        let Some(rotation) = self.rotations.get_mut(connection) else {
+            return;
+        };
         if let Some(frame) = rotation.frames.get(rotation.next) {
-            context.send(InFlight { connection, intended_at, tag: 0 }, frame.clone());
+            context.send(
+                InFlight {
+                    connection,
+                    intended_at,
+                    tag: 0,
+                },
+                frame.clone(),
+            );
             self.outstanding += 1;
         }
 
@@ -169,7 +188,9 @@ impl Produce {
                         self.batch_bytes,
                     );
                     if self.lists_acks {
-                        context.stats.list_ack(acked.partition, acked.base_offset, times);
+                        context
+                            .stats
+                            .list_ack(acked.partition, acked.base_offset, times);
                     }
                     on_ack(&acked);
                 } else {
@@ -202,8 +223,16 @@ fn read_partition_result(body: &mut Cursor<'_>) -> Option<PartitionResult> {
 
     let _message = body.string()?;
     // A broker that returns no offset has not appended the batch.
-    let error_code = if error_code == 0 && base_offset < 0 { -1 } else { error_code };
-    Some(PartitionResult { partition: u32::try_from(partition).ok()?, error_code, base_offset })
+    let error_code = if error_code == 0 && base_offset < 0 {
+        -1
+    } else {
+        error_code
+    };
+    Some(PartitionResult {
+        partition: u32::try_from(partition).ok()?,
+        error_code,
+        base_offset,
+    })
 }
 
 impl Load for Produce {
@@ -253,7 +282,11 @@ impl Load for Produce {
 /// Divides a leader's partitions into the sets that one connection's requests write to, with `per_request` partitions in each.
 /// With one partition per request, connections get disjoint partitions if there are enough.
 fn partition_sets(assignment: ConnectionAssignment<'_>, per_request: u32) -> Vec<Vec<u32>> {
-    let ConnectionAssignment { partitions, connection_index, connection_count } = assignment;
+    let ConnectionAssignment {
+        partitions,
+        connection_index,
+        connection_count,
+    } = assignment;
     let partition_count = partitions.len().max(1);
     if per_request == 1 && connection_index < partition_count {
         return partitions
@@ -266,11 +299,21 @@ fn partition_sets(assignment: ConnectionAssignment<'_>, per_request: u32) -> Vec
 
     // A node may lead fewer partitions than a request has.
     let per_request = partition_count.min(per_request as usize);
-    let set_count = if per_request == 1 { 1 } else { partition_count.div_ceil(per_request) };
+    let set_count = if per_request == 1 {
+        1
+    } else {
+        partition_count.div_ceil(per_request)
+    };
     (0..set_count)
         .map(|set| {
             let first = (connection_index + set) * per_request % partition_count;
-            partitions.iter().copied().cycle().skip(first).take(per_request).collect()
+            partitions
+                .iter()
+                .copied()
+                .cycle()
+                .skip(first)
+                .take(per_request)
+                .collect()
         })
         .collect()
 }

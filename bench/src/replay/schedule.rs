@@ -17,8 +17,14 @@ pub(super) struct Schedule {
 impl Schedule {
     /// Returns `None` for a closed window, where responses determine the times.
     pub(super) fn new(arrivals: Arrivals) -> Option<Self> {
-        let Arrivals::Constant { rate } = arrivals else { return None };
-        Some(Schedule { interval_ns: 1e9 / rate, next: clock::now_ns(), remainder_ns: 0.0 })
+        let Arrivals::Constant { rate } = arrivals else {
+            return None;
+        };
+        Some(Schedule {
+            interval_ns: 1e9 / rate,
+            next: clock::now_ns(),
+            remainder_ns: 0.0,
+        })
     }
 
     pub(super) fn next(&self) -> u64 {
@@ -68,6 +74,9 @@ mod tests {
     #[test]
     fn constant_rate_is_exact() {
         let (found, _) = count(Arrivals::Constant { rate: 3000.0 });
-        assert!((29_999..=30_001).contains(&found), "{found} in ten seconds at 3000/s");
+        assert!(
+            (29_999..=30_001).contains(&found),
+            "{found} in ten seconds at 3000/s"
+        );
     }
 }

@@ -87,7 +87,12 @@ impl RunStats {
         if self.second_of(intended_at).is_some() {
             let sent_us = clock::to_wall_us(intended_at);
             let answered_us = clock::to_wall_us(now);
-            self.acked_batches.push(AckedBatch { partition, offset, sent_us, answered_us });
+            self.acked_batches.push(AckedBatch {
+                partition,
+                offset,
+                sent_us,
+                answered_us,
+            });
         }
     }
 
@@ -106,7 +111,11 @@ impl RunStats {
             self.fetched_bytes += bytes;
         }
         if let Some(second) = self.second_of(intended_at) {
-            record_in_second(&mut self.end_to_end, second, now.saturating_sub(intended_at));
+            record_in_second(
+                &mut self.end_to_end,
+                second,
+                now.saturating_sub(intended_at),
+            );
         }
     }
 

@@ -35,9 +35,15 @@ pub(crate) struct Ballast {
 
 impl Ballast {
     /// Creates an empty file.
-    #[expect(clippy::disallowed_methods, reason = "the benchmark's own file, not a broker's")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the benchmark's own file, not a broker's"
+    )]
     pub(crate) fn new(dir: &Path) -> Result<Ballast> {
-        let file = File::options().append(true).create(true).open(dir.join("ballast"))?;
+        let file = File::options()
+            .append(true)
+            .create(true)
+            .open(dir.join("ballast"))?;
         Ok(Ballast { file })
     }
 

@@ -107,18 +107,31 @@ impl Kafka {
 
         let text = String::from_utf8(output.stdout)?;
         let mut lines = text.lines().rev();
-        let classpath = lines.next().context("the installer printed no class path")?.to_owned();
-        let logging =
-            PathBuf::from(lines.next().context("the installer printed no logging configuration")?);
+        let classpath = lines
+            .next()
+            .context("the installer printed no class path")?
+            .to_owned();
+        let logging = PathBuf::from(
+            lines
+                .next()
+                .context("the installer printed no logging configuration")?,
+        );
         let version = classpath
             .split(':')
-            .filter_map(|jar| Path::new(jar).file_stem()?.to_str()?.strip_prefix("kafka_2.13-"))
+            .filter_map(|jar| {
+                Path::new(jar)
+                    .file_stem()?
+                    .to_str()?
+                    .strip_prefix("kafka_2.13-")
+            })
             .next()
             .context("there is no broker among Kafka's jars")?
             .to_owned();
 
-        let java_version =
-            Command::new("java").arg("-version").output().context("cannot start java")?;
+        let java_version = Command::new("java")
+            .arg("-version")
+            .output()
+            .context("cannot start java")?;
         let java_version = String::from_utf8_lossy(&java_version.stderr).into_owned();
         let java = java_version
             .lines()
@@ -126,7 +139,12 @@ impl Kafka {
             .unwrap_or("unknown")
             .trim()
             .to_owned();
-        Ok(Kafka { classpath, logging, version, java })
+        Ok(Kafka {
+            classpath,
+            logging,
+            version,
+            java,
+        })
     }
 
     fn java(&self) -> Command {
@@ -139,7 +157,10 @@ impl Kafka {
 
     /// Writes the properties file, and formats the data directory if it is new. `settings` win over
     /// those of a single node.
-    #[expect(clippy::disallowed_methods, reason = "the file a user would write by hand")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the file a user would write by hand"
+    )]
     fn write_config(
         &self,
         dir: &Path,
@@ -156,7 +177,10 @@ impl Kafka {
 
         let has_static_quorum = settings.iter().any(|(key, _)| key == QUORUM_VOTERS);
         if !has_static_quorum {
-            put("controller.quorum.bootstrap.servers", &format!("127.0.0.1:{controller_port}"));
+            put(
+                "controller.quorum.bootstrap.servers",
+                &format!("127.0.0.1:{controller_port}"),
+            );
         }
 
         let listeners =
@@ -165,10 +189,14 @@ impl Kafka {
         put("advertised.listeners", &listeners);
         put("controller.listener.names", "CONTROLLER");
         put("inter.broker.listener.name", "PLAINTEXT");
-        put("listener.security.protocol.map", "CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT");
+        put(
+            "listener.security.protocol.map",
+            "CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT",
+        );
         put(
             "log.dirs",
-            data.to_str().context("the path of the data directory is not valid UTF-8")?,
+            data.to_str()
+                .context("the path of the data directory is not valid UTF-8")?,
         );
 
         // As in the `config/server.properties` of a release. A single node cannot use the built-in
@@ -216,7 +244,10 @@ impl Kafka {
 
     fn command(&self, properties: &Path) -> Command {
         let mut command = self.java();
-        command.args(KAFKA_JVM).args(["-cp", &self.classpath, "kafka.Kafka"]).arg(properties);
+        command
+            .args(KAFKA_JVM)
+            .args(["-cp", &self.classpath, "kafka.Kafka"])
+            .arg(properties);
         command
     }
 }
@@ -260,10 +291,18 @@ impl BrokerProcess {
         let started_at = now();
         while TcpStream::connect_timeout(&self.address, Duration::from_millis(500)).is_err() {
             if let Some(status) = self.child.try_wait()? {
-                bail!("{} exited during startup ({status}):\n{}", self.program, self.log_tail());
+                bail!(
+                    "{} exited during startup ({status}):\n{}",
+                    self.program,
+                    self.log_tail()
+                );
             }
             if started_at.elapsed() > TIMEOUT {
-                bail!("{} was not listening after {TIMEOUT:?}:\n{}", self.program, self.log_tail());
+                bail!(
+                    "{} was not listening after {TIMEOUT:?}:\n{}",
+                    self.program,
+                    self.log_tail()
+                );
             }
             sleep(Duration::from_millis(2));
         }
@@ -285,7 +324,11 @@ impl BrokerProcess {
         match self.child.try_wait()? {
             None => Ok(()),
             Some(status) => {
-                bail!("{} exited unexpectedly ({status}):\n{}", self.program, self.log_tail())
+                bail!(
+                    "{} exited unexpectedly ({status}):\n{}",
+                    self.program,
+                    self.log_tail()
+                )
             }
         }
     }
@@ -317,7 +360,10 @@ impl BrokerProcess {
     fn log_tail(&self) -> String {
         let text = std::fs::read_to_string(self.dir.join("output.log")).unwrap_or_default();
         let lines: Vec<&str> = text.lines().collect();
-        lines.get(lines.len().saturating_sub(20)..).unwrap_or_default().join("\n")
+        lines
+            .get(lines.len().saturating_sub(20)..)
+            .unwrap_or_default()
+            .join("\n")
     }
 }
 
@@ -360,14 +406,22 @@ impl PreparedBroker {
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         let mut command = match program {
             Program::Kafka => {
-                let kafka = programs.kafka.as_ref().context("Kafka is not part of this run")?;
+                let kafka = programs
+                    .kafka
+                    .as_ref()
+                    .context("Kafka is not part of this run")?;
                 kafka.command(&kafka.write_config(dir, port, controller_port, settings)?)
             }
             Program::Walser => {
                 let mut command = Command::new(&programs.walser);
-                let level =
-                    if programs.timelines.is_some() { "warn,timeline=trace" } else { "warn" };
-                command.args(["--log-level", level, "start", "--data-dir"]).arg(dir.join("data"));
+                let level = if programs.timelines.is_some() {
+                    "warn,timeline=trace"
+                } else {
+                    "warn"
+                };
+                command
+                    .args(["--log-level", level, "start", "--data-dir"])
+                    .arg(dir.join("data"));
                 command.args(["--set", &format!("listeners=PLAINTEXT://{address}")]);
                 for (key, value) in settings {
                     command.args(["--set", &format!("{key}={value}")]);
@@ -378,7 +432,9 @@ impl PreparedBroker {
                 let mut command = Command::new(&programs.floor);
                 let is_follower = settings.iter().any(|(key, _)| key == FLOOR_LEADER);
                 command.arg(if is_follower { "follower" } else { "floor" });
-                command.args(["--port", &port.to_string(), "--dir"]).arg(dir.join("data"));
+                command
+                    .args(["--port", &port.to_string(), "--dir"])
+                    .arg(dir.join("data"));
                 let followers = settings.iter().filter(|(key, _)| key == FLOOR_FOLLOWER);
                 command.args(followers.map(|(_, address)| format!("--follower={address}")));
                 std::fs::create_dir_all(dir.join("data"))?;
@@ -386,30 +442,57 @@ impl PreparedBroker {
             }
         };
 
-        let timeline = programs.timelines.as_ref().map(|dir| dir.join(port.to_string()));
+        let timeline = programs
+            .timelines
+            .as_ref()
+            .map(|dir| dir.join(port.to_string()));
         let mut log = std::fs::File::create(timeline.unwrap_or_else(|| dir.join("output.log")))?;
         writeln!(log, "{program} on port {port}")?;
 
         // Environment variables of the calling shell must not affect the measurement.
         for (name, _) in std::env::vars() {
-            if ["WALSER_", "KAFKA_", "TOKIO_", "JAVA_TOOL_OPTIONS", "_JAVA_OPTIONS", "MIMALLOC_"]
-                .iter()
-                .any(|prefix| name.starts_with(prefix))
+            if [
+                "WALSER_",
+                "KAFKA_",
+                "TOKIO_",
+                "JAVA_TOOL_OPTIONS",
+                "_JAVA_OPTIONS",
+                "MIMALLOC_",
+            ]
+            .iter()
+            .any(|prefix| name.starts_with(prefix))
             {
                 command.env_remove(name);
             }
         }
 
-        command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-        Ok(PreparedBroker { program, address, dir: dir.to_owned(), command })
+        command
+            .stdin(Stdio::null())
+            .stdout(log.try_clone()?)
+            .stderr(log);
+        Ok(PreparedBroker {
+            program,
+            address,
+            dir: dir.to_owned(),
+            command,
+        })
     }
 
     /// Starts the program.
     pub(crate) fn spawn(mut self) -> Result<BrokerProcess> {
         let child = self.command.spawn().with_context(|| {
-            format!("cannot start {} ({:?})", self.program, self.command.get_program())
+            format!(
+                "cannot start {} ({:?})",
+                self.program,
+                self.command.get_program()
+            )
         })?;
-        Ok(BrokerProcess { program: self.program, address: self.address, dir: self.dir, child })
+        Ok(BrokerProcess {
+            program: self.program,
+            address: self.address,
+            dir: self.dir,
+            child,
+        })
     }
 }
 
@@ -432,7 +515,9 @@ fn assigned_ports(dir: &Path) -> Result<(u16, u16)> {
 
 /// Sends SIGTERM to a process.
 pub(crate) fn terminate(pid: u32) -> Result<()> {
-    let pid = i32::try_from(pid).ok().and_then(rustix::process::Pid::from_raw);
+    let pid = i32::try_from(pid)
+        .ok()
+        .and_then(rustix::process::Pid::from_raw);
     let pid = pid.context("no such process")?;
     rustix::process::kill_process(pid, rustix::process::Signal::TERM)?;
     Ok(())
@@ -440,5 +525,7 @@ pub(crate) fn terminate(pid: u32) -> Result<()> {
 
 /// Returns a port that is currently free.
 pub(crate) fn free_port() -> Result<u16> {
-    Ok(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?.port())
+    Ok(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?
+        .local_addr()?
+        .port())
 }

@@ -79,7 +79,11 @@ impl Client {
                     response,
                     PRODUCE_VERSION,
                 )?;
-                for part in response.responses.iter().flat_map(|topic| &topic.partition_responses) {
+                for part in response
+                    .responses
+                    .iter()
+                    .flat_map(|topic| &topic.partition_responses)
+                {
                     check_error_code(part.error_code, "produce")?;
                 }
                 Ok(0)
@@ -91,7 +95,11 @@ impl Client {
                 )?;
                 check_error_code(response.error_code, "fetch")?;
                 let mut bytes = 0;
-                for part in response.responses.iter().flat_map(|topic| &topic.partitions) {
+                for part in response
+                    .responses
+                    .iter()
+                    .flat_map(|topic| &topic.partitions)
+                {
                     check_error_code(part.error_code, "fetch")?;
                     bytes += part.records.as_ref().map_or(0, wire::Records::len);
                 }
@@ -134,9 +142,15 @@ impl Client {
             ..CreatableTopic::default()
         };
 
-        let request = CreateTopicsRequest { topics: vec![topic], ..CreateTopicsRequest::default() };
+        let request = CreateTopicsRequest {
+            topics: vec![topic],
+            ..CreateTopicsRequest::default()
+        };
         for response in self.call(CREATE_TOPICS_VERSION, &request)?.topics {
-            let message = response.error_message.as_ref().map_or("", |text| text.as_str());
+            let message = response
+                .error_message
+                .as_ref()
+                .map_or("", |text| text.as_str());
             check_error_code(response.error_code, "create topic").context(message.to_owned())?;
         }
         Ok(())
@@ -145,7 +159,11 @@ impl Client {
     /// Sends a produce request.
     pub(crate) fn produce(&mut self, request: &ProduceRequest) -> Result<()> {
         let bytes = encode(PRODUCE_VERSION, request)?;
-        self.send(&Frame { bytes, api: Api::Produce }).map(drop)
+        self.send(&Frame {
+            bytes,
+            api: Api::Produce,
+        })
+        .map(drop)
     }
 
     /// Deletes a topic.
@@ -163,15 +181,21 @@ impl Client {
 
     /// Writes an encoded request, and reads the response frame without its length.
     fn exchange(&mut self, frame: &[u8]) -> Result<Bytes> {
-        self.stream.write_all(frame).context("the broker closed the connection")?;
+        self.stream
+            .write_all(frame)
+            .context("the broker closed the connection")?;
         let mut length = [0; frame::LEN_SIZE];
-        self.stream.read_exact(&mut length).context("the broker closed the connection")?;
+        self.stream
+            .read_exact(&mut length)
+            .context("the broker closed the connection")?;
         let length = usize::try_from(i32::from_be_bytes(length))?;
         if length > RESPONSE_BYTES_MAX {
             bail!("the response is too large: {length} bytes");
         }
         let mut response = vec![0; length];
-        self.stream.read_exact(&mut response).context("the broker closed the connection")?;
+        self.stream
+            .read_exact(&mut response)
+            .context("the broker closed the connection")?;
         Ok(Bytes::from(response))
     }
 }
@@ -215,15 +239,18 @@ impl Frame {
         time: Timestamp,
     ) -> Result<Frame> {
         let mut batch = BatchBuilder::new(Codec::None);
-        let value: Vec<u8> =
-            (0..record_size).map(|index| b'a' + u8::try_from(index % 26).unwrap_or(0)).collect();
+        let value: Vec<u8> = (0..record_size)
+            .map(|index| b'a' + u8::try_from(index % 26).unwrap_or(0))
+            .collect();
         for _ in 0..records {
             batch.push(time, None, Some(&value), &[]);
         }
 
         let batch = batch.build()?;
-        let partition_data =
-            partitions.map(|index| PartitionProduceData { index, records: Some(batch.clone()) });
+        let partition_data = partitions.map(|index| PartitionProduceData {
+            index,
+            records: Some(batch.clone()),
+        });
         let topic = TopicProduceData {
             name: Str::from(topic),
             partition_data: partition_data.collect(),
@@ -235,12 +262,18 @@ impl Frame {
             topic_data: vec![topic],
             ..ProduceRequest::default()
         };
-        Ok(Frame { bytes: encode(PRODUCE_VERSION, &request)?, api: Api::Produce })
+        Ok(Frame {
+            bytes: encode(PRODUCE_VERSION, &request)?,
+            api: Api::Produce,
+        })
     }
 
     /// A fetch of up to `bytes` bytes from the start of a topic's first partition.
     pub(crate) fn fetch(topic: &str, bytes: i32) -> Result<Frame> {
-        let partition = FetchPartition { partition_max_bytes: bytes, ..FetchPartition::default() };
+        let partition = FetchPartition {
+            partition_max_bytes: bytes,
+            ..FetchPartition::default()
+        };
         let topic = FetchTopic {
             topic: Str::from(topic),
             partitions: vec![partition],
@@ -253,7 +286,10 @@ impl Frame {
             topics: vec![topic],
             ..FetchRequest::default()
         };
-        Ok(Frame { bytes: encode(FETCH_VERSION, &request)?, api: Api::Fetch })
+        Ok(Frame {
+            bytes: encode(FETCH_VERSION, &request)?,
+            api: Api::Fetch,
+        })
     }
 }
 
@@ -265,7 +301,10 @@ fn encode<R: Request>(version: i16, request: &R) -> Result<Bytes> {
 /// Turns an error code into an error.
 pub(crate) fn check_error_code(code: i16, operation: &str) -> Result<()> {
     if code != 0 {
-        bail!("{operation} failed with {:?}", wire::ErrorCode::from_wire(code));
+        bail!(
+            "{operation} failed with {:?}",
+            wire::ErrorCode::from_wire(code)
+        );
     }
     Ok(())
 }

@@ -39,7 +39,10 @@ struct Cost {
 }
 
 impl Cost {
-    const MAX: Cost = Cost { instructions: u64::MAX, syscalls: u64::MAX };
+    const MAX: Cost = Cost {
+        instructions: u64::MAX,
+        syscalls: u64::MAX,
+    };
 
     fn min(self, other: Cost) -> Cost {
         Cost {
@@ -141,8 +144,10 @@ pub(crate) fn run(
         for _ in 0..TRIES_MAX {
             single_run = single_run.min(measure_run(walser, scratch, case, case.requests)?);
             double_run = double_run.min(measure_run(walser, scratch, case, case.requests * 2)?);
-            per_request.instructions =
-                double_run.instructions.saturating_sub(single_run.instructions) / requests;
+            per_request.instructions = double_run
+                .instructions
+                .saturating_sub(single_run.instructions)
+                / requests;
             per_request.syscalls =
                 double_run.syscalls.saturating_sub(single_run.syscalls) * 100 / requests;
 
@@ -158,13 +163,18 @@ pub(crate) fn run(
             }
         }
 
-        let Cost { instructions, syscalls: calls } = per_request;
+        let Cost {
+            instructions,
+            syscalls: calls,
+        } = per_request;
         println!(
             "{instructions:>9} instructions, {:.2} system calls  {name} ({})",
             to_f64(calls) / 100.0,
             case.about
         );
-        counted.instructions_per_request.insert(name.clone(), instructions);
+        counted
+            .instructions_per_request
+            .insert(name.clone(), instructions);
         counted.system_calls_per_100_requests.insert(name, calls);
     }
 
@@ -184,7 +194,11 @@ fn compare(recorded: &InstructionCounts, counted: &InstructionCounts) -> Result<
     let update_command = "cargo xtask bench --counts --write";
     let mut regressions = 0;
     for (name, calls) in &counted.system_calls_per_100_requests {
-        let before = recorded.system_calls_per_100_requests.get(name).copied().unwrap_or(0);
+        let before = recorded
+            .system_calls_per_100_requests
+            .get(name)
+            .copied()
+            .unwrap_or(0);
         if *calls > before + CALLS_TOLERANCE {
             regressions += 1;
             eprintln!("{name}: 100 requests make {calls} system calls, and the record is {before}");
@@ -285,14 +299,22 @@ fn measure_run(walser: &Path, scratch: &Path, case: &RequestCase, requests: u32)
     }
 
     let text = std::fs::read_to_string(&output).context("callgrind wrote no output file")?;
-    let totals = text
-        .lines()
-        .find_map(|line| line.strip_prefix("totals:").or_else(|| line.strip_prefix("summary:")));
-    let mut numbers =
-        totals.unwrap_or_default().split_whitespace().map_while(|word| word.parse().ok());
-    let (instructions, calls) =
-        numbers.next().zip(numbers.next()).context("callgrind's output file has no totals")?;
-    Ok(Cost { instructions, syscalls: calls })
+    let totals = text.lines().find_map(|line| {
+        line.strip_prefix("totals:")
+            .or_else(|| line.strip_prefix("summary:"))
+    });
+    let mut numbers = totals
+        .unwrap_or_default()
+        .split_whitespace()
+        .map_while(|word| word.parse().ok());
+    let (instructions, calls) = numbers
+        .next()
+        .zip(numbers.next())
+        .context("callgrind's output file has no totals")?;
+    Ok(Cost {
+        instructions,
+        syscalls: calls,
+    })
 }
 
 /// Waits until the broker listens, fills a topic, sends the case's request `requests` times, and stops the broker with SIGTERM.
@@ -343,13 +365,23 @@ fn ensure_valgrind() -> Result<()> {
 }
 
 fn rustc_version() -> Result<String> {
-    let output = Command::new("rustc").arg("--version").output().context("cannot start rustc")?;
+    let output = Command::new("rustc")
+        .arg("--version")
+        .output()
+        .context("cannot start rustc")?;
     let text = String::from_utf8(output.stdout)?;
     // The version without the commit hash, which adds nothing.
-    Ok(text.split_whitespace().take(2).collect::<Vec<_>>().join(" "))
+    Ok(text
+        .split_whitespace()
+        .take(2)
+        .collect::<Vec<_>>()
+        .join(" "))
 }
 
-#[expect(clippy::cast_precision_loss, reason = "counts of instructions are far below 2^53")]
+#[expect(
+    clippy::cast_precision_loss,
+    reason = "counts of instructions are far below 2^53"
+)]
 fn to_f64(count: u64) -> f64 {
     count as f64
 }

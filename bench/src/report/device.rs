@@ -4,7 +4,10 @@
 //! Three ways to make the appends of many partitions durable are measured, each after the same
 //! writes to the segments: a sync of each segment, one `syncfs`, and one write and sync of a
 //! preallocated journal file.
-#![expect(clippy::disallowed_methods, reason = "the benchmark's own files, not a broker's")]
+#![expect(
+    clippy::disallowed_methods,
+    reason = "the benchmark's own files, not a broker's"
+)]
 
 mod limit;
 
@@ -101,7 +104,10 @@ pub(crate) fn run(scratch: &Path) -> Result<()> {
 
 #[expect(clippy::cast_precision_loss, reason = "sizes of writes are small")]
 fn format_speed(per_second: f64, bytes: usize) -> String {
-    format!("{per_second:.0}/s, {:.0} MB/s", per_second * bytes as f64 / 1e6)
+    format!(
+        "{per_second:.0}/s, {:.0} MB/s",
+        per_second * bytes as f64 / 1e6
+    )
 }
 
 /// Repeats `work` for `duration`, and passes it the number of the iteration. Returns the iterations per second.
@@ -118,7 +124,9 @@ fn measure_rate(duration: Duration, mut work: impl FnMut(u64) -> Result<()>) -> 
 fn create(path: &Path) -> Result<File> {
     let mut options = File::options();
     options.read(true).write(true).create(true).truncate(true);
-    options.open(path).with_context(|| format!("cannot create {}", path.display()))
+    options
+        .open(path)
+        .with_context(|| format!("cannot create {}", path.display()))
 }
 
 /// Creates a file whose blocks have all been written.

@@ -28,7 +28,10 @@ pub(crate) struct Machine {
 }
 
 /// The current time. The whole runner uses this clock.
-#[expect(clippy::disallowed_methods, reason = "the benchmark's own clock, outside the broker")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the benchmark's own clock, outside the broker"
+)]
 pub(crate) fn now() -> Instant {
     Instant::now()
 }
@@ -36,7 +39,10 @@ pub(crate) fn now() -> Instant {
 /// Describes this machine from /proc. `dir` is on the disk used for synced logs.
 pub(crate) fn describe(dir: &std::path::Path) -> Result<Machine> {
     let cpuinfo = read_proc_file("/proc/cpuinfo")?;
-    let cores = cpuinfo.lines().filter(|line| line.starts_with("processor")).count();
+    let cores = cpuinfo
+        .lines()
+        .filter(|line| line.starts_with("processor"))
+        .count();
     let memory_kib: f64 = read_proc_file("/proc/meminfo")?
         .lines()
         .find_map(|line| line.strip_prefix("MemTotal:"))
@@ -46,7 +52,12 @@ pub(crate) fn describe(dir: &std::path::Path) -> Result<Machine> {
 
     // Keep only the release number, without the suffix of the kernel's builder.
     let release = read_proc_file("/proc/sys/kernel/osrelease")?;
-    let kernel = release.trim().split('-').next().unwrap_or_default().to_owned();
+    let kernel = release
+        .trim()
+        .split('-')
+        .next()
+        .unwrap_or_default()
+        .to_owned();
     Ok(Machine {
         cpu: cpu_model()?,
         cores,
@@ -77,12 +88,16 @@ pub(crate) fn cpu_model() -> Result<String> {
 
 /// The type of the file system that contains `dir`: that of the longest mount point above it.
 pub(crate) fn filesystem(dir: &std::path::Path) -> Result<String> {
-    let dir = dir.canonicalize().with_context(|| format!("cannot find {}", dir.display()))?;
+    let dir = dir
+        .canonicalize()
+        .with_context(|| format!("cannot find {}", dir.display()))?;
     let mounts = read_proc_file("/proc/self/mounts")?;
     let mut best = (0, String::from("unknown"));
     for line in mounts.lines() {
         let mut words = line.split_whitespace().skip(1);
-        let (Some(mount_point), Some(fs_type)) = (words.next(), words.next()) else { continue };
+        let (Some(mount_point), Some(fs_type)) = (words.next(), words.next()) else {
+            continue;
+        };
         // If two mounts share a mount point, the later one is in use.
         if dir.starts_with(mount_point) && mount_point.len() >= best.0 {
             best = (mount_point.len(), fs_type.to_owned());
@@ -126,7 +141,10 @@ pub(crate) fn wait_until_idle(idle_min: f64, timeout: Duration) -> Result<f64> {
             return Ok(idle);
         }
         if !has_reported {
-            eprintln!("    waiting for the machine to be idle ({:.0} % now)", idle * 100.0);
+            eprintln!(
+                "    waiting for the machine to be idle ({:.0} % now)",
+                idle * 100.0
+            );
             has_reported = true;
         }
     }
@@ -157,7 +175,11 @@ fn idle_and_total_ticks() -> Result<(f64, f64)> {
 fn read_cpu_ticks() -> Result<Vec<f64>> {
     let text = read_proc_file("/proc/stat")?;
     let line = text.lines().next().context("/proc/stat is empty")?;
-    Ok(line.split_whitespace().skip(1).filter_map(|word| word.parse().ok()).collect())
+    Ok(line
+        .split_whitespace()
+        .skip(1)
+        .filter_map(|word| word.parse().ok())
+        .collect())
 }
 
 /// The thread ids of a process.
@@ -165,7 +187,9 @@ pub(crate) fn thread_ids(pid: u32) -> Result<Vec<u32>> {
     let dir = format!("/proc/{pid}/task");
     let entries =
         std::fs::read_dir(&dir).with_context(|| format!("process {pid} is not running"))?;
-    Ok(entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok()).collect())
+    Ok(entries
+        .filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok())
+        .collect())
 }
 
 /// Pins all threads of a process to one core. Threads it creates later inherit the core.
@@ -179,7 +203,9 @@ pub(crate) fn pin_process(pid: u32, core: usize) -> Result<()> {
     // its parent.
     for _ in 0..2 {
         for thread in thread_ids(pid)? {
-            let Some(thread) = i32::try_from(thread).ok().and_then(Pid::from_raw) else { continue };
+            let Some(thread) = i32::try_from(thread).ok().and_then(Pid::from_raw) else {
+                continue;
+            };
             match rustix::thread::sched_setaffinity(Some(thread), &set) {
                 // The thread has exited in the meantime.
                 Ok(()) | Err(rustix::io::Errno::SRCH) => {}
@@ -191,7 +217,10 @@ pub(crate) fn pin_process(pid: u32, core: usize) -> Result<()> {
 }
 
 /// Writes all dirty pages of the directory's file system to the disk.
-#[expect(clippy::disallowed_methods, reason = "the benchmark's own directory, not a broker's file")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the benchmark's own directory, not a broker's file"
+)]
 pub(crate) fn sync_disk(dir: &std::path::Path) -> Result<()> {
     let dir = std::fs::File::open(dir)?;
     rustix::fs::syncfs(&dir).context("cannot sync the disk")
@@ -207,8 +236,12 @@ pub(crate) fn lower_thread_priority() -> Result<()> {
 /// The memory that programs can still allocate, in bytes.
 pub(crate) fn available_bytes() -> Result<u64> {
     let text = read_proc_file("/proc/meminfo")?;
-    let line = text.lines().find_map(|line| line.strip_prefix("MemAvailable:"));
-    let kib = line.and_then(|rest| rest.split_whitespace().next()).and_then(|kib| kib.parse().ok());
+    let line = text
+        .lines()
+        .find_map(|line| line.strip_prefix("MemAvailable:"));
+    let kib = line
+        .and_then(|rest| rest.split_whitespace().next())
+        .and_then(|kib| kib.parse().ok());
     let kib: u64 = kib.context("/proc/meminfo has no MemAvailable")?;
     Ok(kib << 10)
 }
@@ -228,8 +261,15 @@ pub(crate) fn raise_open_files(desired: u64) -> Result<u64> {
         return Ok(limit.current.unwrap_or(u64::MAX));
     }
 
-    let hard = if is_enough(limit.maximum) { limit.maximum } else { Some(desired) };
-    let raised = Rlimit { current: Some(desired), maximum: hard };
+    let hard = if is_enough(limit.maximum) {
+        limit.maximum
+    } else {
+        Some(desired)
+    };
+    let raised = Rlimit {
+        current: Some(desired),
+        maximum: hard,
+    };
     if rustix::process::setrlimit(Resource::Nofile, raised).is_ok() {
         return Ok(desired);
     }
@@ -237,7 +277,10 @@ pub(crate) fn raise_open_files(desired: u64) -> Result<u64> {
     // Only root may raise the hard limit. Go as far as it allows.
     rustix::process::setrlimit(
         Resource::Nofile,
-        Rlimit { current: limit.maximum, maximum: limit.maximum },
+        Rlimit {
+            current: limit.maximum,
+            maximum: limit.maximum,
+        },
     )?;
     Ok(limit.maximum.unwrap_or(u64::MAX))
 }
@@ -262,12 +305,18 @@ mod tests {
 
     #[test]
     fn pin_sets_the_core_of_a_process() {
-        let mut child = std::process::Command::new("sleep").arg("30").spawn().unwrap();
+        let mut child = std::process::Command::new("sleep")
+            .arg("30")
+            .spawn()
+            .unwrap();
         super::pin_process(child.id(), 0).unwrap();
         let status = super::read_proc_file(&format!("/proc/{}/status", child.id())).unwrap();
         child.kill().unwrap();
         child.wait().unwrap();
-        let allowed = status.lines().find(|line| line.starts_with("Cpus_allowed_list:")).unwrap();
+        let allowed = status
+            .lines()
+            .find(|line| line.starts_with("Cpus_allowed_list:"))
+            .unwrap();
         assert_eq!(allowed.split_whitespace().last(), Some("0"));
     }
 }

@@ -141,25 +141,54 @@ fn run(cli: &Cli) -> Result<ExitCode> {
     let scenarios = select_scenarios(cli, all_scenarios.clone())?;
     if cli.list {
         for scenario in &scenarios {
-            println!("{:<13} {}: {}", scenario.name, scenario.section.title(), scenario.title);
+            println!(
+                "{:<13} {}: {}",
+                scenario.name,
+                scenario.section.title(),
+                scenario.title
+            );
         }
         return Ok(ExitCode::SUCCESS);
     }
 
     let bench_dir = root.join("bench");
-    let scratch = cli.scratch.clone().unwrap_or_else(|| root.join("target/bench"));
+    let scratch = cli
+        .scratch
+        .clone()
+        .unwrap_or_else(|| root.join("target/bench"));
     let binary_dir = std::env::current_exe()?;
-    let binary_dir = binary_dir.parent().context("this program has no parent directory")?;
-    let walser = cli.walser.clone().unwrap_or_else(|| binary_dir.join("walser"));
+    let binary_dir = binary_dir
+        .parent()
+        .context("this program has no parent directory")?;
+    let walser = cli
+        .walser
+        .clone()
+        .unwrap_or_else(|| binary_dir.join("walser"));
     if cli.counts {
-        let baseline = if cli.write { Baseline::Update } else { Baseline::Compare };
-        return counts::run(&walser, &bench_dir.join("instructions.json"), &scratch, baseline);
+        let baseline = if cli.write {
+            Baseline::Update
+        } else {
+            Baseline::Compare
+        };
+        return counts::run(
+            &walser,
+            &bench_dir.join("instructions.json"),
+            &scratch,
+            baseline,
+        );
     }
 
-    let output = cli.output.clone().unwrap_or_else(|| root.join("docs/benchmarks"));
+    let output = cli
+        .output
+        .clone()
+        .unwrap_or_else(|| root.join("docs/benchmarks"));
     if cli.render {
         let results_file = results_path(cli, &output, None)?;
-        page.write(&Results::load(&results_file)?, &all_scenarios, &results_file)?;
+        page.write(
+            &Results::load(&results_file)?,
+            &all_scenarios,
+            &results_file,
+        )?;
         println!("{}", output.display());
         return Ok(ExitCode::SUCCESS);
     }
@@ -224,14 +253,23 @@ fn run(cli: &Cli) -> Result<ExitCode> {
         .collect();
     let results_file = results_path(cli, &output, programs.kafka.as_ref())?;
     let mut results = Results::load(&results_file)?;
-    describe_programs(&mut results, &programs, &walser, cli.static_binary.as_deref())?;
+    describe_programs(
+        &mut results,
+        &programs,
+        &walser,
+        cli.static_binary.as_deref(),
+    )?;
     if cli.coordinators {
         // The baseline server has no coordinators.
         results.programs.remove(&Program::Floor);
     }
 
     // A run that fails or is interrupted must not leave half of its figures in the report.
-    let progress_file = if publishes { scratch.join("draft.json") } else { results_file.clone() };
+    let progress_file = if publishes {
+        scratch.join("draft.json")
+    } else {
+        results_file.clone()
+    };
     let options = options(4.0, publish::REPEATS_MIN, program_kinds, progress_file);
     let started_at = machine::now();
     let mut session = BenchmarkSession::new(programs, options, results)?;
@@ -242,7 +280,11 @@ fn run(cli: &Cli) -> Result<ExitCode> {
     if failures.is_empty() || !publishes {
         results.save(&results_file)?;
         page.write(&results, &all_scenarios, &results_file)?;
-        println!("{} after {:.0} s", output.display(), started_at.elapsed().as_secs_f64());
+        println!(
+            "{} after {:.0} s",
+            output.display(),
+            started_at.elapsed().as_secs_f64()
+        );
     } else {
         eprintln!(
             "nothing is published; the figures so far are in {}",
@@ -253,7 +295,11 @@ fn run(cli: &Cli) -> Result<ExitCode> {
     for failure in &failures {
         eprintln!("FAILED {failure}");
     }
-    Ok(if failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if failures.is_empty() {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    })
 }
 
 /// The selected scenarios. A name that matches none is an error.
@@ -283,11 +329,16 @@ fn results_path(cli: &Cli, dir: &Path, kafka: Option<&Kafka>) -> Result<PathBuf>
 
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
     let candidates = entries.map(|entry| entry.path()).filter(|path| {
-        let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+        let name = path
+            .file_name()
+            .and_then(|name| name.to_str())
+            .unwrap_or_default();
         name.starts_with("kafka-") && name.ends_with(".json")
     });
     // Sorting by name is good enough for the few versions there will be.
-    Ok(candidates.max().unwrap_or_else(|| dir.join("kafka-none.json")))
+    Ok(candidates
+        .max()
+        .unwrap_or_else(|| dir.join("kafka-none.json")))
 }
 
 /// Adds a description of each measured program to the results: versions, binary sizes and JVM flags. Keeps the earlier size of the static binary if none is given.
@@ -301,7 +352,10 @@ fn describe_programs(
         let bytes = std::fs::metadata(path)
             .with_context(|| format!("cannot find {}", path.display()))?
             .len();
-        Ok(format!("{:.1} MB", f64::from(u32::try_from(bytes / 1000)?) / 1000.0))
+        Ok(format!(
+            "{:.1} MB",
+            f64::from(u32::try_from(bytes / 1000)?) / 1000.0
+        ))
     };
 
     let mut description = BTreeMap::new();
@@ -309,8 +363,10 @@ fn describe_programs(
         .arg("--version")
         .output()
         .with_context(|| format!("cannot start {}", walser.display()))?;
-    description
-        .insert("version".to_owned(), String::from_utf8_lossy(&version.stdout).trim().to_owned());
+    description.insert(
+        "version".to_owned(),
+        String::from_utf8_lossy(&version.stdout).trim().to_owned(),
+    );
     description.insert("binary".to_owned(), size(walser)?);
 
     if let Some(path) = static_binary {
@@ -326,7 +382,10 @@ fn describe_programs(
     results.programs.insert(Program::Walser, description);
     if let Some(kafka) = &programs.kafka {
         let description = BTreeMap::from([
-            ("version".to_owned(), format!("Apache Kafka {}", kafka.version)),
+            (
+                "version".to_owned(),
+                format!("Apache Kafka {}", kafka.version),
+            ),
             ("java".to_owned(), kafka.java.clone()),
             (
                 "flags".to_owned(),
@@ -337,12 +396,17 @@ fn describe_programs(
     }
 
     let floor = "one thread, one epoll: receives, checks CRC-32C, sets the offset, writes, answers; no features".to_owned();
-    results.programs.insert(Program::Floor, BTreeMap::from([("what".to_owned(), floor)]));
+    results
+        .programs
+        .insert(Program::Floor, BTreeMap::from([("what".to_owned(), floor)]));
     Ok(())
 }
 
 /// The root directory of the repository.
 fn root() -> Result<PathBuf> {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
-    Ok(here.parent().context("cannot find the root of the repository")?.to_owned())
+    Ok(here
+        .parent()
+        .context("cannot find the root of the repository")?
+        .to_owned())
 }

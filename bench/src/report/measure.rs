@@ -135,7 +135,9 @@ impl BenchmarkSession {
         self.planned_runs = scenarios
             .iter()
             .flat_map(|scenario| {
-                program_kinds.iter().map(|program| scenario.repeats(*program, repeats))
+                program_kinds
+                    .iter()
+                    .map(|program| scenario.repeats(*program, repeats))
             })
             .map(|repeats| repeats as usize)
             .sum();
@@ -193,20 +195,31 @@ impl BenchmarkSession {
                     Work::Memory { connections, load } => self
                         .measure_memory(program, &storage, *connections, load)
                         .map(without_bottlenecks),
-                    Work::Start => self.measure_startup(program, &storage).map(without_bottlenecks),
-                    Work::Partitions { count: node_count, load } => {
-                        self.measure_partitions(program, &storage, scenario, *node_count, load)
-                    }
+                    Work::Start => self
+                        .measure_startup(program, &storage)
+                        .map(without_bottlenecks),
+                    Work::Partitions {
+                        count: node_count,
+                        load,
+                    } => self.measure_partitions(program, &storage, scenario, *node_count, load),
                     Work::Recovery { partitions, bytes } => self
                         .measure_recovery(program, &storage, *partitions, *bytes)
                         .map(without_bottlenecks),
                     Work::Compaction { bytes, load } => self
                         .measure_compaction(program, &storage, *bytes, load)
                         .map(without_bottlenecks),
-                    Work::Backlog { bytes, cache_bytes, load } => self
+                    Work::Backlog {
+                        bytes,
+                        cache_bytes,
+                        load,
+                    } => self
                         .measure_backlog(program, &storage, *bytes, *cache_bytes, load)
                         .map(without_bottlenecks),
-                    Work::Failover { partitions, kills, rest_seconds } => self
+                    Work::Failover {
+                        partitions,
+                        kills,
+                        rest_seconds,
+                    } => self
                         .measure_failover(program, &storage, *partitions, *kills, *rest_seconds)
                         .map(without_bottlenecks),
                     Work::Load { .. } | Work::Coordinated(_) => {
@@ -227,7 +240,9 @@ impl BenchmarkSession {
         self.warm_up(program, &nodes)?;
 
         for scenario in scenarios {
-            nodes.iter_mut().try_for_each(BrokerProcess::ensure_running)?;
+            nodes
+                .iter_mut()
+                .try_for_each(BrokerProcess::ensure_running)?;
             if program == Program::Floor {
                 // The baseline server never deletes a topic's files, so use a new one. It starts immediately.
                 cluster::stop(nodes)?;
@@ -282,26 +297,46 @@ impl BenchmarkSession {
         };
 
         let produce = |records, fraction: f64| Workload {
-            batch: BatchShape { records, value_bytes: 1000 },
+            batch: BatchShape {
+                records,
+                value_bytes: 1000,
+            },
             seconds: (total_seconds * fraction).max(0.3),
             ..base.clone()
         };
         let end_to_end = Workload {
-            mode: Mode::EndToEnd { arrivals: Arrivals::Constant { rate: 2_000.0 }, consumers: 2 },
+            mode: Mode::EndToEnd {
+                arrivals: Arrivals::Constant { rate: 2_000.0 },
+                consumers: 2,
+            },
             ..produce(1, 0.3)
         };
 
-        for workload in [produce(1, 0.3), produce(16, 0.3), produce(1000, 0.1), end_to_end] {
+        for workload in [
+            produce(1, 0.3),
+            produce(16, 0.3),
+            produce(1000, 0.1),
+            end_to_end,
+        ] {
             // Large batches on all replicas would fill the space for the logs, so their topic is recreated often.
             let is_bulk = nodes.len() > 1 && workload.batch.records > 1;
             let mut remaining_seconds = workload.seconds;
             while remaining_seconds > 0.0 {
-                let seconds =
-                    if is_bulk { remaining_seconds.min(BULK_SECONDS) } else { remaining_seconds };
+                let seconds = if is_bulk {
+                    remaining_seconds.min(BULK_SECONDS)
+                } else {
+                    remaining_seconds
+                };
                 remaining_seconds -= seconds;
                 create_topic(nodes, PARTITIONS, Durability::Relaxed)?;
                 // The results of a warm-up are not used, so a run that is too short does not matter.
-                if let Err(error) = run_load(&Workload { seconds, ..workload.clone() }, nodes) {
+                if let Err(error) = run_load(
+                    &Workload {
+                        seconds,
+                        ..workload.clone()
+                    },
+                    nodes,
+                ) {
                     eprintln!("    during the warm-up: {error:#}");
                 }
                 delete_topic(nodes)?;
@@ -338,8 +373,11 @@ impl BenchmarkSession {
         }
 
         let seconds = self.options.seconds.min(scenario.seconds_max);
-        let workload =
-            Workload { seconds, warm_up_seconds: (seconds / 2.0).min(2.0), ..workload.clone() };
+        let workload = Workload {
+            seconds,
+            warm_up_seconds: (seconds / 2.0).min(2.0),
+            ..workload.clone()
+        };
         cluster::pin(nodes)?;
 
         let measure_device = || {
@@ -368,7 +406,10 @@ impl BenchmarkSession {
         let generator = outcome.generator;
         Ok((
             metrics,
-            Bottlenecks { generator_bound: generator.was_limit, rate_missed: generator.saturated },
+            Bottlenecks {
+                generator_bound: generator.was_limit,
+                rate_missed: generator.saturated,
+            },
         ))
     }
 
@@ -396,8 +437,12 @@ impl BenchmarkSession {
         seconds_max: f64,
     ) {
         let seconds = self.options.warm_up_seconds.min(seconds_max);
-        let workload =
-            Workload { seconds, warm_up_seconds: 0.0, verify: false, ..workload.clone() };
+        let workload = Workload {
+            seconds,
+            warm_up_seconds: 0.0,
+            verify: false,
+            ..workload.clone()
+        };
         if let Err(error) = run_load(&workload, nodes) {
             eprintln!("    during the warm-up: {error:#}");
         }
@@ -436,7 +481,11 @@ impl BenchmarkSession {
         let (_, resources) =
             run_load(&idle_connections, &broker).context("with idle connections")?;
         add_footprint(&mut metrics, "connections_", &resources.footprint);
-        let load = Workload { warm_up_seconds: 1.0, seconds, ..load.clone() };
+        let load = Workload {
+            warm_up_seconds: 1.0,
+            seconds,
+            ..load.clone()
+        };
         let (_, resources) = run_load(&load, &broker).context("under load")?;
         add_footprint(&mut metrics, "load_", &resources.footprint);
         broker.stop()?;
@@ -477,7 +526,10 @@ impl BenchmarkSession {
     fn wait_for_free_space(&self, storage: &Storage) -> Result<()> {
         let required_bytes = (self.options.memory_gib << 30) / 10 * 8;
         let started_at = now();
-        while storage.free_bytes()?.is_some_and(|free_bytes| free_bytes < required_bytes) {
+        while storage
+            .free_bytes()?
+            .is_some_and(|free_bytes| free_bytes < required_bytes)
+        {
             if started_at.elapsed() > Duration::from_secs(90) {
                 bail!("a deleted topic still occupies the tmpfs after 90 s");
             }
@@ -519,8 +571,13 @@ impl BenchmarkSession {
         }
 
         let remark = match limits {
-            Bottlenecks { rate_missed: true, .. } => "  (the rate was not reached)",
-            Bottlenecks { generator_bound: true, .. } => "  (generator-bound)",
+            Bottlenecks {
+                rate_missed: true, ..
+            } => "  (the rate was not reached)",
+            Bottlenecks {
+                generator_bound: true,
+                ..
+            } => "  (generator-bound)",
             Bottlenecks { .. } => "",
         };
         eprintln!(
@@ -530,7 +587,9 @@ impl BenchmarkSession {
 
         let new_entry = || -> Result<ScenarioResults> {
             Ok(ScenarioResults {
-                at: jiff::Timestamp::now().strftime("%Y-%m-%d %H:%M UTC").to_string(),
+                at: jiff::Timestamp::now()
+                    .strftime("%Y-%m-%d %H:%M UTC")
+                    .to_string(),
                 commit: self.options.commit.clone(),
                 machine: self.machine.clone(),
                 storage: storage.filesystem()?,
@@ -539,7 +598,9 @@ impl BenchmarkSession {
             })
         };
         if self.restarted_scenarios.insert(scenario.name) {
-            self.results.scenarios.insert(scenario.name.to_owned(), new_entry()?);
+            self.results
+                .scenarios
+                .insert(scenario.name.to_owned(), new_entry()?);
         }
 
         let measured = self

@@ -83,7 +83,11 @@ pub(crate) fn bar_charts(title: &str, subtitle: &str, panels: &[Panel], columns:
 
     let columns = columns.max(1);
     let panel_width = (WIDTH - 2.0 * MARGIN - GAP * to_f64(columns - 1)) / to_f64(columns);
-    let bars_max = panels.iter().map(|panel| panel.bars.len()).max().unwrap_or(0);
+    let bars_max = panels
+        .iter()
+        .map(|panel| panel.bars.len())
+        .max()
+        .unwrap_or(0);
     let panel_height = 34.0 + ROW * to_f64(bars_max) + 16.0;
     let rows = panels.len().div_ceil(columns);
     let height = 74.0 + panel_height * to_f64(rows) + 6.0;
@@ -106,14 +110,25 @@ fn draw_panel(svg: &mut String, panel: &Panel, left: f64, top: f64, width: f64, 
     draw_text(svg, "t", left, top + 14.0, &panel.title);
     draw_text(svg, "m e", left + width, top + 14.0, &panel.unit);
 
-    let longest = panel.bars.iter().map(|bar| bar.value.max).fold(0.0, f64::max);
+    let longest = panel
+        .bars
+        .iter()
+        .map(|bar| bar.value.max)
+        .fold(0.0, f64::max);
     let bar_area_width = width - NAME_WIDTH - VALUE_WIDTH;
-    let scale = if longest > 0.0 { bar_area_width / longest } else { 0.0 };
+    let scale = if longest > 0.0 {
+        bar_area_width / longest
+    } else {
+        0.0
+    };
     draw_line(
         svg,
         "grid",
         (left + NAME_WIDTH, top + 24.0),
-        (left + NAME_WIDTH, top + 28.0 + row_height * to_f64(panel.bars.len())),
+        (
+            left + NAME_WIDTH,
+            top + 28.0 + row_height * to_f64(panel.bars.len()),
+        ),
     );
 
     for (index, bar) in panel.bars.iter().enumerate() {
@@ -141,7 +156,13 @@ fn draw_panel(svg: &mut String, panel: &Panel, left: f64, top: f64, width: f64, 
         }
 
         let label_x = (left + NAME_WIDTH + bar_width).max(max_x) + 7.0;
-        draw_text(svg, "l", label_x, middle + 4.0, &format_number(bar.value.median));
+        draw_text(
+            svg,
+            "l",
+            label_x,
+            middle + 4.0,
+            &format_number(bar.value.median),
+        );
     }
 }
 
@@ -182,16 +203,34 @@ fn draw_chart(svg: &mut String, chart: &Chart, top: f64) {
     let lower = top + 320.0;
     let ys = chart.lines.iter().flat_map(|line| line.points.iter());
     let positive = |value: f64| value > 0.0;
-    let smallest = ys.clone().map(|(_, y)| y.min).filter(|y| positive(*y)).fold(f64::MAX, f64::min);
+    let smallest = ys
+        .clone()
+        .map(|(_, y)| y.min)
+        .filter(|y| positive(*y))
+        .fold(f64::MAX, f64::min);
     let largest = ys.map(|(_, y)| y.max).fold(0.0, f64::max);
     if smallest > largest {
         return;
     }
 
-    let x_low = chart.x_ticks.iter().map(|tick| tick.0).fold(f64::MAX, f64::min);
+    let x_low = chart
+        .x_ticks
+        .iter()
+        .map(|tick| tick.0)
+        .fold(f64::MAX, f64::min);
     let x_high = chart.x_ticks.iter().map(|tick| tick.0).fold(0.0, f64::max);
-    let x = Axis { low: x_low, high: x_high, from: left, to: right };
-    let y = Axis { low: smallest * 0.8, high: largest * 1.25, from: lower, to: upper };
+    let x = Axis {
+        low: x_low,
+        high: x_high,
+        from: left,
+        to: right,
+    };
+    let y = Axis {
+        low: smallest * 0.8,
+        high: largest * 1.25,
+        from: lower,
+        to: upper,
+    };
     draw_text(svg, "t", 24.0, top + 18.0, &chart.title);
     draw_text(svg, "m", 24.0, top + 34.0, &chart.y_title);
 
@@ -207,10 +246,18 @@ fn draw_chart(svg: &mut String, chart: &Chart, top: f64) {
         draw_text(svg, "m c", position, lower + 18.0, label);
     }
 
-    draw_text(svg, "m c", (left + right) / 2.0, lower + 38.0, &chart.x_title);
+    draw_text(
+        svg,
+        "m c",
+        (left + right) / 2.0,
+        lower + 38.0,
+        &chart.x_title,
+    );
     let mut line_ends: Vec<(f64, &Line)> = Vec::new();
     for series in &chart.lines {
-        let Some(last) = series.points.last() else { continue };
+        let Some(last) = series.points.last() else {
+            continue;
+        };
         line_ends.push((y.to_coordinate(last.1.median), series));
         let upper_edge = series
             .points
@@ -272,7 +319,11 @@ fn grid_values(low: f64, high: f64) -> Vec<f64> {
     let mut values = Vec::new();
     let mut power = 10f64.powf(low.log10().floor());
     while power <= high {
-        for factor in if is_wide { &[1.0][..] } else { &[1.0, 2.0, 5.0][..] } {
+        for factor in if is_wide {
+            &[1.0][..]
+        } else {
+            &[1.0, 2.0, 5.0][..]
+        } {
             let value = power * factor;
             if value >= low && value <= high {
                 values.push(value);
@@ -288,8 +339,9 @@ pub(crate) fn format_number(value: f64) -> String {
     let size = value.abs();
     if size >= 1000.0 {
         let digits = format!("{value:.0}");
-        let (sign, digits) =
-            digits.strip_prefix('-').map_or(("", digits.as_str()), |rest| ("-", rest));
+        let (sign, digits) = digits
+            .strip_prefix('-')
+            .map_or(("", digits.as_str()), |rest| ("-", rest));
         let mut grouped = String::new();
         for (index, digit) in digits.chars().enumerate() {
             if index > 0 && (digits.len() - index) % 3 == 0 {
@@ -333,7 +385,10 @@ fn finish_svg(mut svg: String) -> String {
 
 fn draw_text(svg: &mut String, class: &str, x: f64, y: f64, words: &str) {
     let words = escaped(words);
-    let _ = writeln!(svg, "<text class=\"{class}\" x=\"{x:.1}\" y=\"{y:.1}\">{words}</text>");
+    let _ = writeln!(
+        svg,
+        "<text class=\"{class}\" x=\"{x:.1}\" y=\"{y:.1}\">{words}</text>"
+    );
 }
 
 fn draw_line(svg: &mut String, class: &str, from: (f64, f64), to: (f64, f64)) {
@@ -345,12 +400,18 @@ fn draw_line(svg: &mut String, class: &str, from: (f64, f64), to: (f64, f64)) {
 }
 
 fn format_points(points: &[(f64, f64)]) -> String {
-    let points: Vec<String> = points.iter().map(|(x, y)| format!("{x:.1},{y:.1}")).collect();
+    let points: Vec<String> = points
+        .iter()
+        .map(|(x, y)| format!("{x:.1},{y:.1}"))
+        .collect();
     points.join(" ")
 }
 
 fn escaped(words: &str) -> String {
-    words.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
+    words
+        .replace('&', "&amp;")
+        .replace('<', "&lt;")
+        .replace('>', "&gt;")
 }
 
 /// Converts a count to a coordinate.
@@ -387,16 +448,31 @@ mod tests {
 
     #[test]
     fn plots_are_well_formed() {
-        let value = MedianRange { median: 2.0, min: 1.0, max: 3.0 };
-        let bar = Bar { name: "A <b>".to_owned(), class: "a", value };
-        let panel =
-            Panel { title: "one & two".to_owned(), unit: "µs".to_owned(), bars: vec![bar] };
+        let value = MedianRange {
+            median: 2.0,
+            min: 1.0,
+            max: 3.0,
+        };
+        let bar = Bar {
+            name: "A <b>".to_owned(),
+            class: "a",
+            value,
+        };
+        let panel = Panel {
+            title: "one & two".to_owned(),
+            unit: "µs".to_owned(),
+            bars: vec![bar],
+        };
         let svg = bar_charts("title", "subtitle", &[panel], 2);
         assert!(svg.contains("A &lt;b&gt;") && svg.contains("one &amp; two"));
         assert_eq!(svg.matches("<svg").count(), svg.matches("</svg>").count());
 
         let points = vec![(1.0, value), (10.0, value)];
-        let line = Line { name: "x".to_owned(), class: "b", points };
+        let line = Line {
+            name: "x".to_owned(),
+            class: "b",
+            points,
+        };
         let ticks = vec![(1.0, "1".to_owned()), (10.0, "10".to_owned())];
         let chart = Chart {
             title: "c".to_owned(),

@@ -11,7 +11,12 @@ use anyhow::{Context, Result, bail};
 pub(crate) const REPEATS_MIN: u32 = 3;
 
 /// Git's names for everything but the reports. A run may follow another one whose report is not committed yet.
-const SOURCES: [&str; 4] = ["--", ".", ":(exclude)docs/benchmarks", ":(exclude)docs/checks.md"];
+const SOURCES: [&str; 4] = [
+    "--",
+    ".",
+    ":(exclude)docs/benchmarks",
+    ":(exclude)docs/checks.md",
+];
 
 /// How a run differs from the default.
 #[derive(Clone, Copy, Debug)]
@@ -26,7 +31,9 @@ pub(crate) struct RunConditions<'a> {
 /// Whether results in `output` are those of the repository.
 pub(crate) fn is_published(output: &Path, root: &Path) -> bool {
     output.canonicalize().is_ok_and(|output| {
-        root.join("docs/benchmarks").canonicalize().is_ok_and(|docs| output == docs)
+        root.join("docs/benchmarks")
+            .canonicalize()
+            .is_ok_and(|docs| output == docs)
     })
 }
 
@@ -37,7 +44,11 @@ fn git(root: &Path, arguments: &[&str]) -> Result<String> {
         .output()
         .context("cannot start git")?;
     if !output.status.success() {
-        bail!("git {} failed: {}", arguments.join(" "), String::from_utf8_lossy(&output.stderr));
+        bail!(
+            "git {} failed: {}",
+            arguments.join(" "),
+            String::from_utf8_lossy(&output.stderr)
+        );
     }
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
@@ -49,16 +60,27 @@ fn changes(root: &Path) -> Result<String> {
 /// The commit, with `-dirty` if files differ from it.
 pub(crate) fn commit(root: &Path) -> Result<String> {
     Ok(git(root, &["rev-parse", "--short", "HEAD"])?
-        + if changes(root)?.is_empty() { "" } else { "-dirty" })
+        + if changes(root)?.is_empty() {
+            ""
+        } else {
+            "-dirty"
+        })
 }
 
 /// Fails unless this benchmark run may be published in the documentation: it needs a clean commit, a current binary, a warm Kafka and enough repeats.
 pub(crate) fn ensure_publishable(root: &Path, conditions: &RunConditions<'_>) -> Result<()> {
-    let modified =
-        |path: &Path| std::fs::metadata(path).and_then(|metadata| metadata.modified()).ok();
-    let sources = git(root, &["ls-files", "crates/*/src/*.rs", ":(exclude)*/tests*"])?;
-    let is_stale =
-        sources.lines().any(|source| modified(&root.join(source)) > modified(conditions.binary));
+    let modified = |path: &Path| {
+        std::fs::metadata(path)
+            .and_then(|metadata| metadata.modified())
+            .ok()
+    };
+    let sources = git(
+        root,
+        &["ls-files", "crates/*/src/*.rs", ":(exclude)*/tests*"],
+    )?;
+    let is_stale = sources
+        .lines()
+        .any(|source| modified(&root.join(source)) > modified(conditions.binary));
     match broken_rules(conditions, !changes(root)?.is_empty(), is_stale).as_slice() {
         [] => Ok(()),
         reasons => bail!(
@@ -77,14 +99,26 @@ fn broken_rules(
     let rules = [
         (is_dirty, "the tree has changes that are not committed"),
         (is_stale, "the binary is older than its sources"),
-        (!conditions.includes_kafka, "a ratio needs the peer in the same run"),
-        (conditions.warm_up_share.is_some_and(|share| share < 1.0), "the peer would not be warm"),
         (
-            conditions.repeats.is_some_and(|repeats| repeats < REPEATS_MIN),
+            !conditions.includes_kafka,
+            "a ratio needs the peer in the same run",
+        ),
+        (
+            conditions.warm_up_share.is_some_and(|share| share < 1.0),
+            "the peer would not be warm",
+        ),
+        (
+            conditions
+                .repeats
+                .is_some_and(|repeats| repeats < REPEATS_MIN),
             "a figure needs three repeats",
         ),
     ];
-    rules.into_iter().filter(|(is_broken, _)| *is_broken).map(|(_, rule)| rule).collect()
+    rules
+        .into_iter()
+        .filter(|(is_broken, _)| *is_broken)
+        .map(|(_, rule)| rule)
+        .collect()
 }
 
 #[cfg(test)]
@@ -103,11 +137,36 @@ mod tests {
         for (terms, is_dirty, is_stale) in [
             (good, true, false),
             (good, false, true),
-            (RunConditions { repeats: Some(2), ..good }, false, false),
-            (RunConditions { warm_up_share: Some(0.5), ..good }, false, false),
-            (RunConditions { includes_kafka: false, ..good }, false, false),
+            (
+                RunConditions {
+                    repeats: Some(2),
+                    ..good
+                },
+                false,
+                false,
+            ),
+            (
+                RunConditions {
+                    warm_up_share: Some(0.5),
+                    ..good
+                },
+                false,
+                false,
+            ),
+            (
+                RunConditions {
+                    includes_kafka: false,
+                    ..good
+                },
+                false,
+                false,
+            ),
         ] {
-            assert_eq!(broken_rules(&terms, is_dirty, is_stale).len(), 1, "{terms:?}");
+            assert_eq!(
+                broken_rules(&terms, is_dirty, is_stale).len(),
+                1,
+                "{terms:?}"
+            );
         }
     }
 }

@@ -67,7 +67,9 @@ impl Results {
     /// Writes the file atomically.
     #[expect(clippy::disallowed_methods, reason = "the benchmark's own file")]
     pub(crate) fn save(&self, path: &Path) -> Result<()> {
-        let dir = path.parent().context("the result file has no parent directory")?;
+        let dir = path
+            .parent()
+            .context("the result file has no parent directory")?;
         std::fs::create_dir_all(dir)?;
         let mut text = serde_json::to_string_pretty(self)?;
         text.push('\n');
@@ -85,7 +87,11 @@ impl Results {
     ) -> Option<MedianRange> {
         let runs = &self.scenarios.get(scenario)?.runs;
         let of_program = runs.iter().filter(|run| run.program == program);
-        median_range(of_program.filter_map(|run| run.figures.get(figure).copied()).collect())
+        median_range(
+            of_program
+                .filter_map(|run| run.figures.get(figure).copied())
+                .collect(),
+        )
     }
 
     /// Whether the load generator was the bottleneck in at least half of the repeats.
@@ -104,7 +110,9 @@ impl Results {
         program: Program,
         predicate: impl Fn(&Run) -> bool,
     ) -> bool {
-        let Some(measured) = self.scenarios.get(scenario) else { return false };
+        let Some(measured) = self.scenarios.get(scenario) else {
+            return false;
+        };
         let of_program = measured.runs.iter().filter(|run| run.program == program);
         let (matching, total) = of_program.fold((0, 0), |(matching, total), run| {
             (matching + usize::from(predicate(run)), total + 1)
@@ -149,11 +157,19 @@ mod tests {
         assert_eq!(median_range(vec![]), None);
         assert_eq!(
             median_range(vec![3.0, 1.0, 9.0]),
-            Some(MedianRange { median: 3.0, min: 1.0, max: 9.0 })
+            Some(MedianRange {
+                median: 3.0,
+                min: 1.0,
+                max: 9.0
+            })
         );
         assert_eq!(
             median_range(vec![4.0, 1.0]),
-            Some(MedianRange { median: 2.5, min: 1.0, max: 4.0 })
+            Some(MedianRange {
+                median: 2.5,
+                min: 1.0,
+                max: 4.0
+            })
         );
     }
 
@@ -170,7 +186,12 @@ mod tests {
 
         let runs = [2.0, 4.0, 90.0]
             .iter()
-            .flat_map(|value| [run(Program::Kafka, value * 10.0), run(Program::Floor, *value)])
+            .flat_map(|value| {
+                [
+                    run(Program::Kafka, value * 10.0),
+                    run(Program::Floor, *value),
+                ]
+            })
             .collect();
         let measured = ScenarioResults {
             at: String::new(),
@@ -185,7 +206,10 @@ mod tests {
         results.scenarios.insert("x".to_owned(), measured);
         let ratio = results.ratio("x", "cpu_us_per_request", Program::Floor, Program::Kafka);
         assert_eq!(ratio, Some(0.1));
-        assert_eq!(results.ratio("x", "cpu_us_per_request", Program::Walser, Program::Kafka), None);
+        assert_eq!(
+            results.ratio("x", "cpu_us_per_request", Program::Walser, Program::Kafka),
+            None
+        );
         assert!(results.generator_bound("x", Program::Floor));
         assert!(!results.generator_bound("x", Program::Kafka));
     }

@@ -35,14 +35,23 @@ fn registration(node: i32) -> Operation {
         incarnation: node_uuid(node),
         endpoints: Vec::new(),
         rack: Some(format!("rack-{}", node % RACKS)),
-        directories: vec![Directory { id: node_uuid(node), path: "/data".to_owned() }],
+        directories: vec![Directory {
+            id: node_uuid(node),
+            path: "/data".to_owned(),
+        }],
         replaced_directories: Vec::new(),
         fenced: false,
     }
 }
 
 fn decide_records(image: &Image, operation: &Operation) -> Vec<MetadataRecord> {
-    decide(image, operation, &ControllerDefaults::default(), &*env::Env::system().random).0
+    decide(
+        image,
+        operation,
+        &ControllerDefaults::default(),
+        &*env::Env::system().random,
+    )
+    .0
 }
 
 fn apply_operation(image: &Image, operation: &Operation) -> Image {
@@ -69,28 +78,48 @@ fn print_timed_row<T>(
         })
         .collect();
 
-    let time = median_range(runs.iter().map(|(time, _)| time.as_secs_f64() * 1e3).collect())
-        .context("no run")?;
-    println!("| {name} | {:.0} | {} |", time.median, runs.last().map_or("", |(_, text)| text));
+    let time = median_range(
+        runs.iter()
+            .map(|(time, _)| time.as_secs_f64() * 1e3)
+            .collect(),
+    )
+    .context("no run")?;
+    println!(
+        "| {name} | {:.0} | {} |",
+        time.median,
+        runs.last().map_or("", |(_, text)| text)
+    );
     Ok(())
 }
 
 /// Builds the metadata image of `NODES` brokers and `TOPICS` topics, through the controller's real decisions.
 fn build_large_cluster() -> Image {
     let mut image = (1..=NODES).fold(
-        apply_operation(&Image::default(), &Operation::Upgrade(metadata::Level::NEWEST)),
+        apply_operation(
+            &Image::default(),
+            &Operation::Upgrade(metadata::Level::NEWEST),
+        ),
         |image, node| apply_operation(&image, &registration(node)),
     );
     for first in (0..TOPICS).step_by(100) {
         let topic = |index| NewTopic {
             name: format!("topic-{index}"),
-            placement: Placement::Spread { partitions: PARTITIONS, replication_factor: 3 },
+            placement: Placement::Spread {
+                partitions: PARTITIONS,
+                replication_factor: 3,
+            },
             configs: BTreeMap::new(),
             internal: false,
             has_fixed_replication_factor: false,
         };
         let topics = (first..first + 100).map(topic).collect();
-        image = apply_operation(&image, &Operation::CreateTopics { topics, directories: None });
+        image = apply_operation(
+            &image,
+            &Operation::CreateTopics {
+                topics,
+                directories: None,
+            },
+        );
     }
     image
 }
@@ -98,7 +127,11 @@ fn build_large_cluster() -> Image {
 /// Invents each node's disk usage for the balancer: half-full disks, and partitions of 1 MiB to 4 GiB, by topic.
 fn synthetic_disk_usage(image: &Image) -> BTreeMap<NodeId, DiskReport> {
     let empty = |node: NodeId| DiskReport {
-        disks: vec![DiskUsage { id: node_uuid(node.0), total: DISK_BYTES, free: DISK_BYTES / 2 }],
+        disks: vec![DiskUsage {
+            id: node_uuid(node.0),
+            total: DISK_BYTES,
+            free: DISK_BYTES / 2,
+        }],
         replica_sizes: Vec::new(),
     };
     let mut usage_by_node =
@@ -107,9 +140,10 @@ fn synthetic_disk_usage(image: &Image) -> BTreeMap<NodeId, DiskReport> {
         for (partition_index, partition) in (0..).zip(&topic.partitions) {
             for node in partition.replicas.iter() {
                 usage_by_node.entry(*node).and_modify(|node_usage| {
-                    node_usage
-                        .replica_sizes
-                        .push((topic.id, vec![(partition_index, 1 << (20 + topic_index % 13))]));
+                    node_usage.replica_sizes.push((
+                        topic.id,
+                        vec![(partition_index, 1 << (20 + topic_index % 13))],
+                    ));
                 });
             }
         }
@@ -128,10 +162,17 @@ pub(crate) fn run() -> Result<()> {
     );
 
     let describe_records = |records: &Vec<MetadataRecord>| {
-        format!("{} records, {} KB", records.len(), encoded(records).len() / 1_000)
+        format!(
+            "{} records, {} KB",
+            records.len(),
+            encoded(records).len() / 1_000
+        )
     };
     let epoch = image.broker(NodeId(1)).context("no node")?.epoch;
-    let fence = Operation::FenceBroker { node: NodeId(1), epoch };
+    let fence = Operation::FenceBroker {
+        node: NodeId(1),
+        epoch,
+    };
     print_timed_row(
         "decide the failover of one node",
         || decide_records(&image, &fence),

@@ -75,7 +75,10 @@ pub(crate) enum StorageKind {
 #[derive(Clone, Debug)]
 pub(crate) enum Work {
     /// A load on a broker that has been running for a while.
-    Load { workload: Workload, fill: Option<Workload> },
+    Load {
+        workload: Workload,
+        fill: Option<Workload>,
+    },
     /// A new process: idle, with many connections, and under load.
     Memory { connections: u32, load: Workload },
     /// The time from process start to the first acknowledgement, with an existing topic.
@@ -90,10 +93,18 @@ pub(crate) enum Work {
     Compaction { bytes: u64, load: Workload },
     /// Consumers of the tail, alone and next to one that reads a backlog of `bytes` bytes, while
     /// the page cache is limited to `cache_bytes`.
-    Backlog { bytes: u64, cache_bytes: u64, load: Workload },
+    Backlog {
+        bytes: u64,
+        cache_bytes: u64,
+        load: Workload,
+    },
     /// A new cluster: its cost when idle, if there is time for it, and writes while one node after
     /// the other is killed and comes back.
-    Failover { partitions: u32, kills: usize, rest_seconds: f64 },
+    Failover {
+        partitions: u32,
+        kills: usize,
+        rest_seconds: f64,
+    },
     /// Transactions or groups on a broker that has been running for a while.
     Coordinated(Task),
 }
@@ -130,7 +141,11 @@ pub(crate) enum Durability {
 impl Durability {
     /// Only Walser syncs by default.
     pub(crate) fn default_of(program: Program) -> Durability {
-        if program == Program::Walser { Durability::Synced } else { Durability::Relaxed }
+        if program == Program::Walser {
+            Durability::Synced
+        } else {
+            Durability::Relaxed
+        }
     }
 }
 
@@ -146,7 +161,12 @@ pub(crate) struct DisplayedMetric {
 }
 
 const fn metric(figure: &'static str, label: &'static str, unit: &'static str) -> DisplayedMetric {
-    DisplayedMetric { key: figure, label, unit, scale: 1.0 }
+    DisplayedMetric {
+        key: figure,
+        label,
+        unit,
+        scale: 1.0,
+    }
 }
 
 const PER_REQUEST: DisplayedMetric = metric("cpu_us_per_request", "CPU per request", "µs");
@@ -159,8 +179,12 @@ const RECORDS: DisplayedMetric = DisplayedMetric {
     unit: "million/s, higher is better",
     scale: 1e-6,
 };
-const CORE: DisplayedMetric =
-    DisplayedMetric { key: "core_share", label: "CPU used", unit: "% of a core", scale: 100.0 };
+const CORE: DisplayedMetric = DisplayedMetric {
+    key: "core_share",
+    label: "CPU used",
+    unit: "% of a core",
+    scale: 100.0,
+};
 
 /// A scenario.
 #[derive(Clone, Debug)]
@@ -204,10 +228,16 @@ pub(crate) const RECORD_SIZE_SCENARIOS: [(f64, &str, &str); 6] = [
 /// A load that produces batches of `records` records as fast as it can, with `window` requests in flight on each connection.
 fn produce_workload(records: u32, value_bytes: u32, window: u32) -> Workload {
     Workload {
-        mode: Mode::Produce { arrivals: Arrivals::Closed { window }, partitions_per_request: 1 },
+        mode: Mode::Produce {
+            arrivals: Arrivals::Closed { window },
+            partitions_per_request: 1,
+        },
         topic: TOPIC.to_owned(),
         partitions: PARTITIONS,
-        batch: BatchShape { records, value_bytes },
+        batch: BatchShape {
+            records,
+            value_bytes,
+        },
         verify: false,
         ..Workload::default()
     }
@@ -216,7 +246,10 @@ fn produce_workload(records: u32, value_bytes: u32, window: u32) -> Workload {
 /// Fills a topic with the same data for every program, at a rate that all of them can sustain.
 fn fill_workload(batch: BatchShape, rate: f64, seconds: f64) -> Workload {
     Workload {
-        mode: Mode::Produce { arrivals: Arrivals::Constant { rate }, partitions_per_request: 1 },
+        mode: Mode::Produce {
+            arrivals: Arrivals::Constant { rate },
+            partitions_per_request: 1,
+        },
         batch,
         warm_up_seconds: 0.0,
         seconds,
@@ -226,7 +259,10 @@ fn fill_workload(batch: BatchShape, rate: f64, seconds: f64) -> Workload {
 
 fn end_to_end_workload(rate: f64, records: u32, consumers: u32) -> Workload {
     Workload {
-        mode: Mode::EndToEnd { arrivals: Arrivals::Constant { rate }, consumers },
+        mode: Mode::EndToEnd {
+            arrivals: Arrivals::Constant { rate },
+            consumers,
+        },
         ..produce_workload(records, 1000, 1)
     }
 }
@@ -246,7 +282,10 @@ fn load_scenario(
         storage: StorageKind::Memory,
         programs: ALL,
         syncs: SyncPolicy::Never,
-        work: Work::Load { workload, fill: None },
+        work: Work::Load {
+            workload,
+            fill: None,
+        },
         displayed,
         seconds_max: f64::MAX,
         measures_device: false,
@@ -278,7 +317,11 @@ impl Scenario {
 
     /// The number of repeats for a program, given the requested number.
     pub(crate) fn repeats(&self, program: Program, requested: u32) -> u32 {
-        if self.programs.contains(&program) { requested } else { 0 }
+        if self.programs.contains(&program) {
+            requested
+        } else {
+            0
+        }
     }
 }
 
@@ -292,14 +335,24 @@ fn produce_scenarios() -> Vec<Scenario> {
         ..produce_workload(1, 1000, 5)
     };
 
-    let many_connections = Workload { connections: 100, ..produce_workload(1, 1000, 1) };
+    let many_connections = Workload {
+        connections: 100,
+        ..produce_workload(1, 1000, 1)
+    };
     let scenario_of = |name, title, workload, shown| {
         load_scenario(name, title, Section::Produce, workload, shown)
     };
-    let time_limited =
-        |scenario: Scenario| Scenario { seconds_max: WRITING_SECONDS_MAX, ..scenario };
+    let time_limited = |scenario: Scenario| Scenario {
+        seconds_max: WRITING_SECONDS_MAX,
+        ..scenario
+    };
     vec![
-        scenario_of("produce-1k", "1 record of 1 KB", produce_workload(1, 1000, 5), &[PER_REQUEST]),
+        scenario_of(
+            "produce-1k",
+            "1 record of 1 KB",
+            produce_workload(1, 1000, 5),
+            &[PER_REQUEST],
+        ),
         time_limited(scenario_of(
             "produce-16k",
             "16 records of 1 KB",
@@ -318,7 +371,12 @@ fn produce_scenarios() -> Vec<Scenario> {
             produce_workload(1000, 1000, 3),
             &[PER_GB],
         )),
-        scenario_of("produce-16p", "16 partitions, 1 KB each", all_partitions, &[PER_BATCH]),
+        scenario_of(
+            "produce-16p",
+            "16 partitions, 1 KB each",
+            all_partitions,
+            &[PER_BATCH],
+        ),
         scenario_of(
             "produce-100c",
             "100 connections, 1 KB, 1 in flight",
@@ -362,19 +420,54 @@ fn produce_scenarios() -> Vec<Scenario> {
 fn read_scenarios() -> Vec<Scenario> {
     let fetch = |name, title, response_bytes| {
         let workload = Workload {
-            mode: Mode::Fetch { window: 1, response_bytes, rate_max: None },
+            mode: Mode::Fetch {
+                window: 1,
+                response_bytes,
+                rate_max: None,
+            },
             ..produce_workload(16, 1000, 1)
         };
-        let filled = fill_workload(BatchShape { records: 16, value_bytes: 1000 }, 8_000.0, 2.0);
+        let filled = fill_workload(
+            BatchShape {
+                records: 16,
+                value_bytes: 1000,
+            },
+            8_000.0,
+            2.0,
+        );
         Scenario {
-            work: Work::Load { workload: workload.clone(), fill: Some(filled) },
-            ..load_scenario(name, title, Section::Fetch, workload, &[PER_GB, PER_REQUEST])
+            work: Work::Load {
+                workload: workload.clone(),
+                fill: Some(filled),
+            },
+            ..load_scenario(
+                name,
+                title,
+                Section::Fetch,
+                workload,
+                &[PER_GB, PER_REQUEST],
+            )
         }
     };
     const LATENCY: &[DisplayedMetric] = &[
-        DisplayedMetric { key: "e2e_p99_us", label: "p99", unit: "ms", scale: 0.001 },
-        DisplayedMetric { key: "e2e_p50_us", label: "p50", unit: "ms", scale: 0.001 },
-        DisplayedMetric { key: "e2e_p999_us", label: "p99.9", unit: "ms", scale: 0.001 },
+        DisplayedMetric {
+            key: "e2e_p99_us",
+            label: "p99",
+            unit: "ms",
+            scale: 0.001,
+        },
+        DisplayedMetric {
+            key: "e2e_p50_us",
+            label: "p50",
+            unit: "ms",
+            scale: 0.001,
+        },
+        DisplayedMetric {
+            key: "e2e_p999_us",
+            label: "p99.9",
+            unit: "ms",
+            scale: 0.001,
+        },
         CORE,
     ];
     vec![
@@ -408,13 +501,23 @@ fn read_scenarios() -> Vec<Scenario> {
 fn other_scenarios() -> Vec<Scenario> {
     const ACKS: &[DisplayedMetric] = &[
         metric("requests_per_second", "acknowledgements", "acks/s"),
-        DisplayedMetric { key: "ack_p99_us", label: "p99", unit: "ms", scale: 0.001 },
+        DisplayedMetric {
+            key: "ack_p99_us",
+            label: "p99",
+            unit: "ms",
+            scale: 0.001,
+        },
         PER_REQUEST,
     ];
     const GROUPS: &[DisplayedMetric] = &[
         CORE,
         metric("cpu_us_per_request", "CPU per commit", "µs"),
-        DisplayedMetric { key: "ack_p99_us", label: "commit p99", unit: "ms", scale: 0.001 },
+        DisplayedMetric {
+            key: "ack_p99_us",
+            label: "commit p99",
+            unit: "ms",
+            scale: 0.001,
+        },
     ];
     const MEMORY: &[DisplayedMetric] = &[
         metric("idle_rss_mb", "resident, idle", "MB"),
@@ -437,13 +540,20 @@ fn other_scenarios() -> Vec<Scenario> {
             name,
             title,
             Section::Synced,
-            Workload { connections, ..produce_workload(1, 1000, 1) },
+            Workload {
+                connections,
+                ..produce_workload(1, 1000, 1)
+            },
             ACKS,
         )
     };
 
     let groups = Workload {
-        mode: Mode::Groups { groups: 1000, members: 10, interval_ms: 1000 },
+        mode: Mode::Groups {
+            groups: 1000,
+            members: 10,
+            interval_ms: 1000,
+        },
         ..produce_workload(1, 1000, 1)
     };
     vec![
@@ -461,7 +571,10 @@ fn other_scenarios() -> Vec<Scenario> {
             )
         },
         Scenario {
-            work: Work::Memory { connections: 10_000, load: produce_workload(16, 1000, 5) },
+            work: Work::Memory {
+                connections: 10_000,
+                load: produce_workload(16, 1000, 5),
+            },
             programs: BROKERS,
             ..load_scenario(
                 "memory",
@@ -496,7 +609,11 @@ mod tests {
     fn workloads_are_valid_and_names_unique() {
         let mut names = BTreeSet::new();
         for scenario in all().into_iter().chain(cluster()) {
-            assert!(names.insert(scenario.name), "there are two scenarios named {}", scenario.name);
+            assert!(
+                names.insert(scenario.name),
+                "there are two scenarios named {}",
+                scenario.name
+            );
             assert!(!scenario.displayed.is_empty());
             match &scenario.work {
                 Work::Load { workload, fill } => {
@@ -517,7 +634,10 @@ mod tests {
         let plotted = RECORD_SIZE_SCENARIOS.iter().map(|(_, _, name)| *name);
         let plotted = plotted.chain(PARTITION_COUNTS.iter().map(|(_, _, name)| *name));
         for name in plotted.chain(SYNCED_CELLS.iter().flatten().map(|(name, _)| *name)) {
-            assert!(names.contains(name), "a plot uses the unknown scenario {name}");
+            assert!(
+                names.contains(name),
+                "a plot uses the unknown scenario {name}"
+            );
         }
     }
 }

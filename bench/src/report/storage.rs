@@ -48,7 +48,10 @@ impl Storage {
         unmount_and_delete(path)?;
         std::fs::create_dir_all(path)
             .with_context(|| format!("cannot create the directory {}", path.display()))?;
-        Ok(Storage { path: path.to_owned(), ballast: None })
+        Ok(Storage {
+            path: path.to_owned(),
+            ballast: None,
+        })
     }
 
     /// The path of the directory.
@@ -63,14 +66,18 @@ impl Storage {
 
     /// Runs `work`, which writes up to `bytes` bytes to the brokers' logs. On a tmpfs, that memory is reserved beforehand and released as the logs grow.
     pub(crate) fn while_writing<T>(&self, bytes: u64, work: impl FnOnce() -> T) -> Result<T> {
-        let Some(ballast) = &self.ballast else { return Ok(work()) };
+        let Some(ballast) = &self.ballast else {
+            return Ok(work());
+        };
         ballast.fill(bytes)?;
         ballast.shrink_during(work)
     }
 
     /// The bytes not used by any broker, if the size is limited.
     pub(crate) fn free_bytes(&self) -> Result<Option<u64>> {
-        let Some(ballast) = &self.ballast else { return Ok(None) };
+        let Some(ballast) = &self.ballast else {
+            return Ok(None);
+        };
         Ok(Some(ballast.bytes()? + ballast.free_bytes()?))
     }
 }
@@ -90,9 +97,16 @@ fn unmount_and_delete(path: &Path) -> Result<()> {
         return Ok(());
     }
     while crate::machine::filesystem(path)? == "tmpfs" && is_mount(path)? {
-        let output = Command::new("umount").arg(path).output().context("cannot start umount")?;
+        let output = Command::new("umount")
+            .arg(path)
+            .output()
+            .context("cannot start umount")?;
         if !output.status.success() {
-            bail!("cannot unmount {}: {}", path.display(), String::from_utf8_lossy(&output.stderr));
+            bail!(
+                "cannot unmount {}: {}",
+                path.display(),
+                String::from_utf8_lossy(&output.stderr)
+            );
         }
     }
     std::fs::remove_dir_all(path)
@@ -103,6 +117,8 @@ fn is_mount(path: &Path) -> Result<bool> {
     let path = path.canonicalize()?;
     let mounts = crate::machine::read_proc_file("/proc/self/mounts")?;
     Ok(mounts.lines().any(|line| {
-        line.split_whitespace().nth(1).is_some_and(|mount_point| path == Path::new(mount_point))
+        line.split_whitespace()
+            .nth(1)
+            .is_some_and(|mount_point| path == Path::new(mount_point))
     }))
 }

@@ -53,8 +53,12 @@ impl CpuClock {
 
     /// Reads the CPU time of all threads of several processes.
     pub(crate) fn read_all(pids: &[u32]) -> Result<CpuClock> {
-        let mut clock =
-            CpuClock { threads: BTreeMap::new(), wake_ups: 0, user_ticks: 0.0, system_ticks: 0.0 };
+        let mut clock = CpuClock {
+            threads: BTreeMap::new(),
+            wake_ups: 0,
+            user_ticks: 0.0,
+            system_ticks: 0.0,
+        };
         for pid in pids {
             for thread in thread_ids(*pid)? {
                 // A thread that has exited in the meantime has no file.
@@ -63,7 +67,9 @@ impl CpuClock {
                     continue;
                 };
                 let mut numbers = text.split_whitespace().map_while(|word| word.parse().ok());
-                clock.threads.insert(thread, numbers.next().context("schedstat is not a number")?);
+                clock
+                    .threads
+                    .insert(thread, numbers.next().context("schedstat is not a number")?);
                 clock.wake_ups += numbers.nth(1).unwrap_or(0);
             }
 
@@ -87,12 +93,24 @@ impl CpuClock {
         let mut seconds = nanoseconds as f64 / 1e9;
 
         // The `schedstat` of a thread disappears when it exits. `stat` still includes its time.
-        if earlier.threads.keys().any(|thread| !self.threads.contains_key(thread)) {
+        if earlier
+            .threads
+            .keys()
+            .any(|thread| !self.threads.contains_key(thread))
+        {
             seconds = seconds.max((user + system) / TICKS_PER_SECOND);
         }
 
-        let user_share = if user + system > 0.0 { user / (user + system) } else { 0.0 };
-        CpuTime { seconds, user_share, wake_ups: self.wake_ups.saturating_sub(earlier.wake_ups) }
+        let user_share = if user + system > 0.0 {
+            user / (user + system)
+        } else {
+            0.0
+        };
+        CpuTime {
+            seconds,
+            user_share,
+            wake_ups: self.wake_ups.saturating_sub(earlier.wake_ups),
+        }
     }
 }
 
@@ -100,7 +118,10 @@ impl CpuClock {
 fn parse_stat_ticks(stat: &str) -> Result<(f64, f64)> {
     // The program name is in parentheses and may contain anything. Start after the last closing
     // one.
-    let after = stat.rsplit_once(')').context("/proc/PID/stat has no name")?.1;
+    let after = stat
+        .rsplit_once(')')
+        .context("/proc/PID/stat has no name")?
+        .1;
     let mut words = after.split_whitespace().skip(11).map(str::parse::<f64>);
     match (words.next(), words.next()) {
         (Some(Ok(user)), Some(Ok(system))) => Ok((user, system)),
@@ -136,8 +157,11 @@ pub(crate) fn footprint(pid: u32) -> Result<Footprint> {
 /// The bytes that a process has caused to be read from disks, including read-ahead.
 pub(crate) fn disk_reads(pid: u32) -> Result<u64> {
     let text = read_proc_file(&format!("/proc/{pid}/io"))?;
-    let line = text.lines().find_map(|line| line.strip_prefix("read_bytes:"));
-    line.and_then(|bytes| bytes.trim().parse().ok()).context("/proc/PID/io has no read_bytes")
+    let line = text
+        .lines()
+        .find_map(|line| line.strip_prefix("read_bytes:"));
+    line.and_then(|bytes| bytes.trim().parse().ok())
+        .context("/proc/PID/io has no read_bytes")
 }
 
 /// Parses a line `Name:  123 kB` into decimal megabytes.

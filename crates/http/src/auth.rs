@@ -45,7 +45,9 @@ impl AuthCache {
             Secret::Cookie(text) => format!("cookie {} {text}", peer.connection.address),
             Secret::Authorization(text) => format!("header {} {text}", peer.connection.address),
         };
-        hmac::sign(&self.hmac_key, text.as_bytes()).as_ref().to_vec()
+        hmac::sign(&self.hmac_key, text.as_bytes())
+            .as_ref()
+            .to_vec()
     }
 
     fn get(&self, secret: Secret<'_>, peer: Peer) -> Option<Caller> {
@@ -63,13 +65,18 @@ impl AuthCache {
         let (total_max, per_user_max) = LOGINS_MAX;
         let mut entries = self.entries.lock();
         let is_same_user = |other: &Caller| other.principal() == caller.principal();
-        let is_user_at_limit =
-            entries.values().filter(|(other, _)| is_same_user(other)).count() >= per_user_max;
+        let is_user_at_limit = entries
+            .values()
+            .filter(|(other, _)| is_same_user(other))
+            .count()
+            >= per_user_max;
         if is_user_at_limit || entries.len() >= total_max {
-            let candidates =
-                entries.iter().filter(|(_, (other, _))| !is_user_at_limit || is_same_user(other));
-            let oldest =
-                candidates.min_by_key(|(_, (_, expiry))| *expiry).map(|(key, _)| key.clone());
+            let candidates = entries
+                .iter()
+                .filter(|(_, (other, _))| !is_user_at_limit || is_same_user(other));
+            let oldest = candidates
+                .min_by_key(|(_, (_, expiry))| *expiry)
+                .map(|(key, _)| key.clone());
             entries.remove(&oldest.unwrap_or_default());
         }
         entries.insert(key, (caller.clone(), Deadline::after(LOGIN_LIFETIME)));
@@ -133,7 +140,9 @@ impl AuthCache {
         peer: Peer,
     ) -> Result<Caller> {
         // Even a cached result needs the client certificate that the listener may require.
-        authenticator.check_client_certificate(peer.connection).map_err(LoginError::from)?;
+        authenticator
+            .check_client_certificate(peer.connection)
+            .map_err(LoginError::from)?;
         let authorization = header_text(headers, "authorization");
         // The cookie comes first: a proxy in front of the console may send credentials of its own.
         let secrets = session_cookie(headers, peer)
@@ -152,12 +161,16 @@ impl AuthCache {
                 .with_message("Sign in, or send a user and password or a bearer token.")
         };
         let authorization = authorization.ok_or_else(credentials_required)?;
-        let (scheme, secret) = authorization.split_once(' ').ok_or_else(credentials_required)?;
+        let (scheme, secret) = authorization
+            .split_once(' ')
+            .ok_or_else(credentials_required)?;
         let outcome = match scheme.to_ascii_lowercase().as_str() {
             "bearer" => authenticator.log_in_bearer(secret, peer.connection).await,
             "basic" => {
-                let pair =
-                    STANDARD.decode(secret).ok().and_then(|bytes| String::from_utf8(bytes).ok());
+                let pair = STANDARD
+                    .decode(secret)
+                    .ok()
+                    .and_then(|bytes| String::from_utf8(bytes).ok());
                 let (user, password) = pair
                     .as_deref()
                     .and_then(|pair| pair.split_once(':'))

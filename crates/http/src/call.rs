@@ -102,9 +102,10 @@ impl Call {
 
     /// Reads records by their schemas, with the permissions of the caller.
     pub(crate) fn decoder(&self) -> Box<dyn Decoder> {
-        self.app
-            .registry
-            .map_or_else(|| Box::new(()) as _, |registry| registry.decoder(&self.agent))
+        self.app.registry.map_or_else(
+            || Box::new(()) as _,
+            |registry| registry.decoder(&self.agent),
+        )
     }
 
     /// The user whose per-user limits the request counts against. `None` without authentication.
@@ -114,7 +115,10 @@ impl Call {
 
     /// The value of the path parameter `name`. Empty if the route has no such parameter.
     pub fn path_param(&self, name: &str) -> &str {
-        self.path_params.iter().find(|(key, _)| key == name).map_or("", |(_, value)| value)
+        self.path_params
+            .iter()
+            .find(|(key, _)| key == name)
+            .map_or("", |(_, value)| value)
     }
 
     pub(crate) fn integer_path_param<T: FromStr>(&self, part: &str) -> Result<T> {
@@ -129,7 +133,11 @@ impl Call {
     }
 
     pub(crate) fn find_topic(&self, name: &str) -> Result<Arc<TopicImage>> {
-        self.gateway().image().topic(name).cloned().ok_or_else(|| no_such("topic", name))
+        self.gateway()
+            .image()
+            .topic(name)
+            .cloned()
+            .ok_or_else(|| no_such("topic", name))
     }
 
     /// Fails unless the caller has the permission. A denial goes to the audit log.

@@ -48,8 +48,12 @@ impl StaticFile {
 
     /// Responds with this file: the embedded one, or that in `http.console.dir` if that is set. Responds with 304 if the client's ETag matches.
     pub fn serve(&self, app: &AppState, headers: &HeaderMap) -> Response {
-        let read =
-            |dir| app.gateway.env().disk.read(&Path::new(dir).join(self.name), FILE_BYTES_MAX);
+        let read = |dir| {
+            app.gateway
+                .env()
+                .disk
+                .read(&Path::new(dir).join(self.name), FILE_BYTES_MAX)
+        };
         let content = match app.config.console_dir.as_ref().map(read) {
             None => Bytes::from_static(self.content),
             Some(Ok(content)) => content.into(),

@@ -36,14 +36,20 @@ impl hyper::body::Body for CountedBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        let CountedBody { body, unsent, reservation } = &mut *self;
+        let CountedBody {
+            body,
+            unsent,
+            reservation,
+        } = &mut *self;
         if unsent.is_empty() {
             // An empty slice would still keep the frame's memory alive.
             *unsent = Bytes::new();
             reservation.force_resize(0);
             match ready!(Pin::new(body).poll_frame(context)) {
                 Some(Ok(frame))
-                    if frame.data_ref().is_some_and(|data| data.len() > CHUNK_BYTES) =>
+                    if frame
+                        .data_ref()
+                        .is_some_and(|data| data.len() > CHUNK_BYTES) =>
                 {
                     *unsent = frame.into_data().unwrap_or_default();
                 }
@@ -51,7 +57,9 @@ impl hyper::body::Body for CountedBody {
             }
             reservation.force_resize(unsent.len());
         }
-        Poll::Ready(Some(Ok(Frame::data(unsent.split_to(unsent.len().min(CHUNK_BYTES))))))
+        Poll::Ready(Some(Ok(Frame::data(
+            unsent.split_to(unsent.len().min(CHUNK_BYTES)),
+        ))))
     }
 
     fn is_end_stream(&self) -> bool {
@@ -60,6 +68,8 @@ impl hyper::body::Body for CountedBody {
 
     fn size_hint(&self) -> SizeHint {
         let exact = self.body.size_hint().exact();
-        exact.map(|len| SizeHint::with_exact(len + self.unsent.len() as u64)).unwrap_or_default()
+        exact
+            .map(|len| SizeHint::with_exact(len + self.unsent.len() as u64))
+            .unwrap_or_default()
     }
 }

@@ -60,7 +60,11 @@ impl Code {
         if matches!(self, Code::TooLarge | Code::Busy) {
             broker::refusals::record_limit_hit("http", &message);
         }
-        Error { code: self, message: message.to_string(), field: None }
+        Error {
+            code: self,
+            message: message.to_string(),
+            field: None,
+        }
     }
 
     /// The HTTP status of an error with this code.

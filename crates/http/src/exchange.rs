@@ -47,7 +47,9 @@ impl Input for () {
 /// Reads the parameters in the URL.
 pub fn parse_query<T: DeserializeOwned>(head: &Parts) -> Result<T> {
     let parsed = axum::extract::Query::try_from_uri(&head.uri);
-    parsed.map(|query| query.0).map_err(|error| invalid(error.body_text()))
+    parsed
+        .map(|query| query.0)
+        .map_err(|error| invalid(error.body_text()))
 }
 
 impl<T: DeserializeOwned + JsonSchema + Send + 'static> Input for Query<T> {

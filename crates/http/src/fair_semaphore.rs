@@ -39,13 +39,19 @@ impl FairSemaphore {
 
     /// Waits until `amount` is available, both within the user's limit and in total, and reserves it. Without a user, only the total applies. Safe to cancel.
     pub async fn acquire(&self, user: Option<&Arc<str>>, amount: u32) -> FairPermit {
-        let mut acquired = FairPermit { permit: None, user_portion: None };
+        let mut acquired = FairPermit {
+            permit: None,
+            user_portion: None,
+        };
         while let Some(user) = user
             && acquired.user_portion.is_none()
         {
             // Created before the attempt, so that no release in between is missed.
             let released = pin!(self.released.notified());
-            match self.per_user.take_at_least_once(user, amount as usize, self.per_user_base) {
+            match self
+                .per_user
+                .take_at_least_once(user, amount as usize, self.per_user_base)
+            {
                 Some(portion) => acquired.user_portion = Some((portion, self.released.clone())),
                 None => released.await,
             }
@@ -58,7 +64,10 @@ impl FairSemaphore {
 impl FairPermit {
     /// Reduces the reservation to `amount`, and wakes the requests that wait.
     pub fn shrink(&mut self, amount: usize) {
-        self.permit = self.permit.take().and_then(|mut permit| permit.split(amount));
+        self.permit = self
+            .permit
+            .take()
+            .and_then(|mut permit| permit.split(amount));
         if let Some((portion, released)) = &mut self.user_portion {
             portion.resize(amount, 0);
             released.notify_waiters();

@@ -45,8 +45,10 @@ pub fn document(additional_routes: &[Routes]) -> Value {
 impl Operation<'_> {
     /// Builds the OpenAPI operation of a route: its parameters, responses and security requirements.
     fn describe(mut self, route: &Route) -> Value {
-        for name in
-            route.path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'))
+        for name in route
+            .path
+            .split('/')
+            .filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'))
         {
             let schema = match name {
                 "node" | "partition" | "offset" => json!({ "type": "integer", "minimum": 0 }),

@@ -26,8 +26,9 @@ impl Operation<'_> {
         )
         .to_value();
         for (name, field) in schema["properties"].as_object().into_iter().flatten() {
-            let required =
-                schema["required"].as_array().is_some_and(|names| names.contains(&json!(name)));
+            let required = schema["required"]
+                .as_array()
+                .is_some_and(|names| names.contains(&json!(name)));
             let mut field = field.clone();
             // An optional field has the types `[TYPE, "null"]`, but a URL cannot say null.
             if let Some(first_type) = field["type"].get(0).cloned() {

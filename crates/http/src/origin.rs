@@ -30,12 +30,17 @@ impl Authentication {
 /// The request's origin, if `http.allowed.origins` has it.
 pub(crate) fn allowed_origin<'a>(headers: &HeaderMap, allowed: &'a [String]) -> Option<&'a str> {
     let origin = header_text(headers, "origin")?;
-    allowed.iter().map(String::as_str).find(|entry| *entry == origin)
+    allowed
+        .iter()
+        .map(String::as_str)
+        .find(|entry| *entry == origin)
 }
 
 /// Whether pages of any origin may use a path: that of the web components, and those of end users.
 pub(crate) fn allows_any_origin(path: &str, prefix: &str) -> bool {
-    let rest = path.strip_prefix(prefix).and_then(|path| path.strip_prefix("/api/v1/notify/"));
+    let rest = path
+        .strip_prefix(prefix)
+        .and_then(|path| path.strip_prefix("/api/v1/notify/"));
     rest.is_some_and(|rest| rest == "widget.js" || rest == "me" || rest.starts_with("me/"))
 }
 
@@ -47,7 +52,9 @@ pub(crate) fn check_origin(
     allowed: &[String],
     authentication: Authentication,
 ) -> Result<()> {
-    let host = header_text(headers, "host").unwrap_or("localhost").to_ascii_lowercase();
+    let host = header_text(headers, "host")
+        .unwrap_or("localhost")
+        .to_ascii_lowercase();
     let host_name = without_port(&host);
     let is_known_host = host_name == "localhost"
         || host_name.parse::<IpAddr>().is_ok()
@@ -62,13 +69,15 @@ pub(crate) fn check_origin(
         )));
     }
 
-    let is_same_origin =
-        match (header_text(headers, "sec-fetch-site"), header_text(headers, "origin")) {
-            (Some(site), _) => site == "same-origin" || site == "none",
-            (None, Some(origin)) => authority(origin) == Some(&host),
-            // A client that is no browser sends neither header.
-            (None, None) => true,
-        };
+    let is_same_origin = match (
+        header_text(headers, "sec-fetch-site"),
+        header_text(headers, "origin"),
+    ) {
+        (Some(site), _) => site == "same-origin" || site == "none",
+        (None, Some(origin)) => authority(origin) == Some(&host),
+        // A client that is no browser sends neither header.
+        (None, None) => true,
+    };
     if is_same_origin || allowed_origin(headers, allowed).is_some() {
         return Ok(());
     }
@@ -83,8 +92,12 @@ fn authority(origin: &str) -> Option<&str> {
 }
 
 fn without_port(authority: &str) -> &str {
-    let split = authority.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok());
-    split.map_or(authority, |(host, _)| host).trim_matches(['[', ']'])
+    let split = authority
+        .rsplit_once(':')
+        .filter(|(_, port)| port.parse::<u16>().is_ok());
+    split
+        .map_or(authority, |(host, _)| host)
+        .trim_matches(['[', ']'])
 }
 
 #[cfg(test)]
@@ -99,8 +112,14 @@ mod tests {
             (["[::1]", "", "none"], [true, true]),
             (["LOCALHOST:1", "http://localhost:1", ""], [true, true]),
             (["app.test:8443", "", ""], [true, true]),
-            (["[::1]:9644", "https://app.test", "cross-site"], [true, true]),
-            (["other.test", "http://other.test", "same-origin"], [false, true]),
+            (
+                ["[::1]:9644", "https://app.test", "cross-site"],
+                [true, true],
+            ),
+            (
+                ["other.test", "http://other.test", "same-origin"],
+                [false, true],
+            ),
             (["127.0.0.1.other.test", "", ""], [false, true]),
             (["localhost:1", "http://localhost:2", ""], [false, false]),
             (["localhost:1", "", "same-site"], [false, false]),

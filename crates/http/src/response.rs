@@ -46,5 +46,7 @@ pub fn set_header(response: &mut Response, name: &'static str, value: &str) {
 
 /// A header's value. One that is not ASCII reads as empty, so that it does not pass as absent.
 pub fn header_text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
-    headers.get(name).map(|value| value.to_str().unwrap_or_default())
+    headers
+        .get(name)
+        .map(|value| value.to_str().unwrap_or_default())
 }

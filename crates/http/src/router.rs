@@ -48,20 +48,28 @@ const SECURITY_HEADERS: [(&str, &str); 5] = [
 pub(crate) fn build_router(app: &Arc<AppState>, additions: &Additions) -> Router {
     let is_main_server = app.standalone_error_formatter.is_none();
     let mut router = Router::new();
-    let prefix = if is_main_server { &*app.config.path_prefix } else { "" };
+    let prefix = if is_main_server {
+        &*app.config.path_prefix
+    } else {
+        ""
+    };
     let compat_routes = additions.compat_routes.iter().flat_map(|routes| routes());
     for route in table::all_routes(&additions.routes)
         .into_iter()
         .filter(|_| is_main_server)
         .chain(compat_routes)
     {
-        let Ok(method) = MethodFilter::try_from(route.method.clone()) else { continue };
+        let Ok(method) = MethodFilter::try_from(route.method.clone()) else {
+            continue;
+        };
         let path = format!("{prefix}{}", route.path);
         let app = app.clone();
         let route = Arc::new(route);
         let handler = async move |request: Request| {
             let format_error = error_formatter(&app, request.uri());
-            serve_route(app, route, request).await.unwrap_or_else(format_error)
+            serve_route(app, route, request)
+                .await
+                .unwrap_or_else(format_error)
         };
         router = router.route(&path, on(method, handler));
     }
@@ -96,9 +104,13 @@ pub(crate) fn build_router(app: &Arc<AppState>, additions: &Additions) -> Router
 /// The function that formats an error for this URI. The clients of the schema registry expect their own format.
 fn error_formatter(app: &AppState, uri: &Uri) -> fn(Error) -> Response {
     let path = uri.path().strip_prefix(app.config.path_prefix.as_str());
-    let registry_formatter =
-        app.registry.zip(path).and_then(|(registry, path)| registry.error_formatter(path));
-    app.standalone_error_formatter.or(registry_formatter).unwrap_or(Error::respond)
+    let registry_formatter = app
+        .registry
+        .zip(path)
+        .and_then(|(registry, path)| registry.error_formatter(path));
+    app.standalone_error_formatter
+        .or(registry_formatter)
+        .unwrap_or(Error::respond)
 }
 
 /// Handles any request: responds to a CORS preflight itself, and routes the rest. Adds the security, CORS and authentication headers, and counts the response for the metrics.
@@ -112,7 +124,10 @@ pub(crate) async fn handle_request(app: &AppState, router: Router, request: Requ
     let mut response =
         if (allowed_origin.is_some() || allows_any_origin) && request.method() == Method::OPTIONS {
             let preflight_headers = [
-                ("access-control-allow-methods", "GET, POST, PUT, PATCH, DELETE"),
+                (
+                    "access-control-allow-methods",
+                    "GET, POST, PUT, PATCH, DELETE",
+                ),
                 (
                     "access-control-allow-headers",
                     "authorization, content-type, idempotency-key, last-event-id",
@@ -120,7 +135,10 @@ pub(crate) async fn handle_request(app: &AppState, router: Router, request: Requ
             ];
             (StatusCode::NO_CONTENT, preflight_headers).into_response()
         } else {
-            TowerToHyperService::new(router).call(request).await.into_response()
+            TowerToHyperService::new(router)
+                .call(request)
+                .await
+                .into_response()
         };
 
     add_security_headers(&mut response);
@@ -132,7 +150,11 @@ pub(crate) async fn handle_request(app: &AppState, router: Router, request: Requ
     }
 
     if allows_any_origin {
-        set_header(&mut response, "cross-origin-resource-policy", "cross-origin");
+        set_header(
+            &mut response,
+            "cross-origin-resource-policy",
+            "cross-origin",
+        );
         set_header(&mut response, "access-control-max-age", "600");
     }
 
@@ -140,7 +162,11 @@ pub(crate) async fn handle_request(app: &AppState, router: Router, request: Requ
         set_header(
             &mut response,
             "www-authenticate",
-            if is_browser || allows_any_origin { "Bearer" } else { r#"Basic realm="walser""# },
+            if is_browser || allows_any_origin {
+                "Bearer"
+            } else {
+                r#"Basic realm="walser""#
+            },
         );
     }
 
@@ -150,8 +176,14 @@ pub(crate) async fn handle_request(app: &AppState, router: Router, request: Requ
 
 /// Adds the headers that keep browsers from embedding or caching a response.
 pub(crate) fn add_security_headers(response: &mut Response) {
-    SECURITY_HEADERS.iter().for_each(|(name, value)| set_header(response, name, value));
-    let caching = if response.headers().contains_key("etag") { "no-cache" } else { "no-store" };
+    SECURITY_HEADERS
+        .iter()
+        .for_each(|(name, value)| set_header(response, name, value));
+    let caching = if response.headers().contains_key("etag") {
+        "no-cache"
+    } else {
+        "no-store"
+    };
     set_header(response, "cache-control", caching);
 }
 
@@ -161,8 +193,10 @@ async fn serve_route(app: Arc<AppState>, route: Arc<Route>, request: Request) ->
     let (mut head, body) = request.into_parts();
     let authenticator = app.gateway.guard();
     // A GET that needs no authentication skips the origin check, so that probes reach it under any host name. So does a route that needs an end user's token, because a browser adds none by itself.
-    let uses_token =
-        matches!(route.access, RequiredAccess::EndUserToken(_) | RequiredAccess::EmailLink);
+    let uses_token = matches!(
+        route.access,
+        RequiredAccess::EndUserToken(_) | RequiredAccess::EmailLink
+    );
     let is_public = matches!(route.access, RequiredAccess::Public);
     if !uses_token && (!is_public || route.method != Method::GET) {
         origin::check_origin(
@@ -172,11 +206,16 @@ async fn serve_route(app: Arc<AppState>, route: Arc<Route>, request: Request) ->
         )?;
     }
 
-    let peer = *head.extensions.get::<Peer>().ok_or_else(|| internal("the request has no peer"))?;
+    let peer = *head
+        .extensions
+        .get::<Peer>()
+        .ok_or_else(|| internal("the request has no peer"))?;
     let caller = if is_public || uses_token || authenticator.is_auth_disabled() {
         authenticator.anonymous(peer.connection.address)
     } else {
-        app.auth_cache.authenticate(app.gateway.guard(), &head.headers, peer).await?
+        app.auth_cache
+            .authenticate(app.gateway.guard(), &head.headers, peer)
+            .await?
     };
 
     if caller.is_user()
@@ -191,15 +230,25 @@ async fn serve_route(app: Arc<AppState>, route: Arc<Route>, request: Request) ->
     let path_params = RawPathParams::from_request_parts(&mut head, &())
         .await
         .map_err(|rejection| invalid(rejection.body_text()))?;
-    let path_params =
-        path_params.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+    let path_params = path_params
+        .iter()
+        .map(|(name, value)| (name.to_owned(), value.to_owned()))
+        .collect();
     let agent = Agent::new(app.gateway.clone(), caller, CLIENT_ID.into());
     // These routes skip authentication, but still need the client certificate that the listener may require.
     if uses_token {
-        authenticator.check_client_certificate(peer.connection).map_err(LoginError::from)?;
+        authenticator
+            .check_client_certificate(peer.connection)
+            .map_err(LoginError::from)?;
     }
 
-    let mut call = Call { app: app.clone(), head, peer, agent, path_params };
+    let mut call = Call {
+        app: app.clone(),
+        head,
+        peer,
+        agent,
+        path_params,
+    };
     match route.access {
         RequiredAccess::Public | RequiredAccess::Authenticated | RequiredAccess::EmailLink => {}
         RequiredAccess::EndUserToken(check) => check(&mut call)?,
@@ -235,14 +284,20 @@ async fn serve_route(app: Arc<AppState>, route: Arc<Route>, request: Request) ->
         app.gateway.stats_collector().record_change();
         let _ = sender.send(outcome);
     });
-    outcome.await.map_err(|_| internal("the request ended without an answer"))?
+    outcome
+        .await
+        .map_err(|_| internal("the request ended without an answer"))?
 }
 
 /// The last response on a connection whose user has reached the per-user limit. The rejection is logged and counted already.
 fn reject_connection(app: &AppState, uri: &Uri) -> Response {
     let message =
         format!("The user has its share of the node's {CONNECTIONS_MAX} HTTP connections.");
-    let mut response = error_formatter(app, uri)(Error { code: Code::Busy, message, field: None });
+    let mut response = error_formatter(app, uri)(Error {
+        code: Code::Busy,
+        message,
+        field: None,
+    });
     set_header(&mut response, "connection", "close");
     response
 }
@@ -273,8 +328,11 @@ async fn read_body(
 
     let mut reservation = None;
     if declared_bytes as usize > UNRESERVED_BYTES_MAX {
-        let granted =
-            timeout(RECEIVE_WAIT, call.app.body_memory.acquire(call.user(), declared_bytes)).await;
+        let granted = timeout(
+            RECEIVE_WAIT,
+            call.app.body_memory.acquire(call.user(), declared_bytes),
+        )
+        .await;
         reservation = Some(granted.ok_or_else(|| {
             Code::Busy.with_message(
                 "Too many large requests are in flight, in all or of this user. Try again.",

@@ -123,7 +123,11 @@ impl Route {
             .collect();
         Route {
             method: method.parse().unwrap_or_default(),
-            path: if path.starts_with('/') { path.to_owned() } else { format!("/api/v1/{path}") },
+            path: if path.starts_with('/') {
+                path.to_owned()
+            } else {
+                format!("/api/v1/{path}")
+            },
             id: words.join("_").to_ascii_lowercase(),
             body_bytes_max: BODY_BYTES_MAX,
             takes_idempotency_key: false,
@@ -138,7 +142,11 @@ impl Route {
 
     /// Marks a route that takes a large body with records, and an `Idempotency-Key`.
     pub(crate) fn with_records_body(self) -> Route {
-        Route { body_bytes_max: RECORDS_BYTES_MAX, takes_idempotency_key: true, ..self }
+        Route {
+            body_bytes_max: RECORDS_BYTES_MAX,
+            takes_idempotency_key: true,
+            ..self
+        }
     }
 
     /// Marks a route that passes a large body on to a service, and responds with any media type.
@@ -150,19 +158,28 @@ impl Route {
     /// Marks a route that takes an `Idempotency-Key`.
     #[must_use]
     pub fn with_idempotency_key(self) -> Route {
-        Route { takes_idempotency_key: true, ..self }
+        Route {
+            takes_idempotency_key: true,
+            ..self
+        }
     }
 
     /// Marks a route that may be cancelled when its client disconnects; see [`Route::is_cancellable`].
     #[must_use]
     pub fn cancellable(self) -> Route {
-        Route { is_cancellable: true, ..self }
+        Route {
+            is_cancellable: true,
+            ..self
+        }
     }
 
     /// Marks a route whose handler builds a response of this media type.
     #[must_use]
     pub fn produces(self, media_type: &'static str) -> Route {
-        Route { media_type: Some(media_type), ..self }
+        Route {
+            media_type: Some(media_type),
+            ..self
+        }
     }
 }
 

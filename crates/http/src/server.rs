@@ -84,7 +84,11 @@ impl Server {
             let connection = ConnectionInfo::new(FrontEnd::Http, peer_address.ip());
             server.clone().serve_connection(
                 stream,
-                Peer { connection, local_port, is_tls: tls != Tls::Off },
+                Peer {
+                    connection,
+                    local_port,
+                    is_tls: tls != Tls::Off,
+                },
                 tls,
                 permit,
             )
@@ -92,15 +96,17 @@ impl Server {
 
         listeners::SlowConsumerMonitor::limit_send_buffers(&listener);
         let connection_table = self.app.gateway.connections().clone();
-        self.app.tasks.spawn_supervised(&self.app.gateway.env().supervisor, async move {
-            listeners::accept_loop(
-                &mut listener,
-                &connection_counts,
-                Some(&connection_table),
-                serve,
-            )
-            .await
-        });
+        self.app
+            .tasks
+            .spawn_supervised(&self.app.gateway.env().supervisor, async move {
+                listeners::accept_loop(
+                    &mut listener,
+                    &connection_counts,
+                    Some(&connection_table),
+                    serve,
+                )
+                .await
+            });
     }
 
     /// Makes `/readyz` fail, so that load balancers choose other nodes.
@@ -164,8 +170,10 @@ impl Server {
         http.timer(TokioTimer::new())
             .header_read_timeout(RECEIVE_WAIT)
             .max_buf_size(HEAD_BYTES_MAX);
-        if let Err(error) =
-            http.serve_connection(TokioIo::new(socket), service).with_upgrades().await
+        if let Err(error) = http
+            .serve_connection(TokioIo::new(socket), service)
+            .with_upgrades()
+            .await
         {
             tracing::debug!(peer = %peer.connection.address, %error, "HTTP connection ended");
         }

@@ -28,7 +28,11 @@ pub(crate) const ALPN_PROTOCOLS: &[&[u8]] = &[b"http/1.1"];
 pub(crate) fn connection_counts() -> Arc<ConnectionCounter> {
     let limits = |address: IpAddr| {
         let is_local = address.to_canonical().is_loopback();
-        let per_address_max = if is_local { usize::MAX } else { CONNECTIONS_PER_ADDRESS_MAX };
+        let per_address_max = if is_local {
+            usize::MAX
+        } else {
+            CONNECTIONS_PER_ADDRESS_MAX
+        };
         ConnectionLimits {
             total: (CONNECTIONS_MAX, "HTTP connections"),
             per_ip: (per_address_max, "HTTP connections of one address"),
@@ -90,11 +94,13 @@ impl Socket {
         context: &mut Context<'_>,
         write_result: Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
-        let unsent = write_result
-            .is_pending()
-            .then_some(UnsentBytes { unreserved: HEAD_BYTES_MAX, sent_total: 0 });
+        let unsent = write_result.is_pending().then_some(UnsentBytes {
+            unreserved: HEAD_BYTES_MAX,
+            sent_total: 0,
+        });
         let holds_needed_memory =
-            self.backlog.should_disconnect(context, (&self.budget, "http"), unsent);
+            self.backlog
+                .should_disconnect(context, (&self.budget, "http"), unsent);
         if holds_needed_memory {
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }

@@ -51,18 +51,27 @@ async fn serve_connection(
     tls: Tls,
 ) -> Option<()> {
     let tls_offer = (tls, socket::ALPN_PROTOCOLS);
-    let stream =
-        listeners::accept_tls(node.guard(), stream, &mut connection, tls_offer, RECEIVE_WAIT)
-            .await
-            .ok()?;
+    let stream = listeners::accept_tls(
+        node.guard(),
+        stream,
+        &mut connection,
+        tls_offer,
+        RECEIVE_WAIT,
+    )
+    .await
+    .ok()?;
     let service = service_fn(move |request: hyper::Request<Incoming>| {
         let mut response = respond_while_waiting(&node, request.uri().path(), request.headers());
         router::add_security_headers(&mut response);
         async move { Ok::<_, Infallible>(response) }
     });
     let mut http = http1::Builder::new();
-    http.timer(TokioTimer::new()).keep_alive(false).max_buf_size(HEAD_BYTES_MAX);
-    http.serve_connection(TokioIo::new(stream), service).await.ok()
+    http.timer(TokioTimer::new())
+        .keep_alive(false)
+        .max_buf_size(HEAD_BYTES_MAX);
+    http.serve_connection(TokioIo::new(stream), service)
+        .await
+        .ok()
 }
 
 /// Responds to a request while the node waits for its cluster. The liveness probe, metrics and health work, and all else gets 503.
@@ -77,11 +86,19 @@ fn respond_while_waiting(node: &NodeInStartup, path: &str, headers: &HeaderMap) 
         let summary = "This node waits for its cluster. Its log says for whom.";
         problems = problems
             .into_iter()
-            .map(|problem| HealthProblem { summary: summary.to_owned(), command: None, ..problem })
+            .map(|problem| HealthProblem {
+                summary: summary.to_owned(),
+                command: None,
+                ..problem
+            })
             .collect();
     }
 
-    let reasons = problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n");
+    let reasons = problems
+        .iter()
+        .map(ToString::to_string)
+        .collect::<Vec<_>>()
+        .join("\n");
     match path.strip_prefix(&config.path_prefix).unwrap_or(path) {
         "/livez" => response_with_type("text/plain", "ok\n".into()),
         "/metrics" => response_with_type(
@@ -90,7 +107,9 @@ fn respond_while_waiting(node: &NodeInStartup, path: &str, headers: &HeaderMap) 
         ),
         "/api/v1/health" => response_with_type(
             JSON,
-            serde_json::to_vec(&Health::from_node_problems(problems)).unwrap_or_default().into(),
+            serde_json::to_vec(&Health::from_node_problems(problems))
+                .unwrap_or_default()
+                .into(),
         ),
         "" | "/" => {
             let mut page =

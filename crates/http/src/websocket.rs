@@ -56,7 +56,9 @@ impl ValidatedUpgrade {
         );
 
         let accept_key = derive_accept_key(
-            header_text(&head.headers, "sec-websocket-key").unwrap_or_default().as_bytes(),
+            header_text(&head.headers, "sec-websocket-key")
+                .unwrap_or_default()
+                .as_bytes(),
         );
         Ok(on_upgrade.map(|on_upgrade| ValidatedUpgrade {
             app: app.clone(),
@@ -67,7 +69,11 @@ impl ValidatedUpgrade {
 
     /// Returns the response that opens the WebSocket, and spawns a task that sends `texts` over it and closes it after the last. A text counts against the node's memory budget until it is sent.
     pub fn send_texts(self, texts: BoxStream<'static, String>) -> Response {
-        let ValidatedUpgrade { app, on_upgrade: socket, accept_key } = self;
+        let ValidatedUpgrade {
+            app,
+            on_upgrade: socket,
+            accept_key,
+        } = self;
         let delivery_budget = app.gateway.budget().deliveries().clone();
         let mut frames = texts
             .flat_map(move |text| {
@@ -82,7 +88,9 @@ impl ValidatedUpgrade {
                 .max_message_size(Some(INCOMING_BYTES_MAX));
             let socket = TokioIo::new(socket.await.ok()?);
             let (mut sink, mut incoming) =
-                WebSocketStream::from_raw_socket(socket, Role::Server, Some(config)).await.split();
+                WebSocketStream::from_raw_socket(socket, Role::Server, Some(config))
+                    .await
+                    .split();
 
             // Reading responds to pings, and notices a close.
             let reading = async { while let Some(Ok(_)) = incoming.next().await {} };
@@ -107,7 +115,11 @@ impl ValidatedUpgrade {
 fn fragments(text: Bytes) -> impl Iterator<Item = Message> {
     (0..text.len()).step_by(FRAGMENT_BYTES).map(move |start| {
         let end = text.len().min(start + FRAGMENT_BYTES);
-        let kind = if start == 0 { Data::Text } else { Data::Continue };
+        let kind = if start == 0 {
+            Data::Text
+        } else {
+            Data::Continue
+        };
         Message::Frame(Frame::message(
             text.slice(start..end),
             OpCode::Data(kind),

@@ -50,15 +50,33 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     };
 
     // From here on, nothing depends on the link.
-    bus.declare("account.*", Mode::Keyed(Keyed { is_durable: true, ..Keyed::default() })).await?;
-    bus.declare("rate.*", Mode::Timed { every_ms: 100, mutes_empty: false }).await?;
-    bus.declare("notices.>", Mode::Bound("notices".into())).await?;
+    bus.declare(
+        "account.*",
+        Mode::Keyed(Keyed {
+            is_durable: true,
+            ..Keyed::default()
+        }),
+    )
+    .await?;
+    bus.declare(
+        "rate.*",
+        Mode::Timed {
+            every_ms: 100,
+            mutes_empty: false,
+        },
+    )
+    .await?;
+    bus.declare("notices.>", Mode::Bound("notices".into()))
+        .await?;
     let accounts = bus.host(|_| Account).await?;
     let rates = bus.serve("rate.*", async |(), _| Ok(1.25)).await?;
     be_a_customer(&bus).await?;
 
     if arguments.first().is_some_and(|verb| verb == "listen") {
-        println!("serving at {}; Ctrl-C stops", bus.address().unwrap_or_default());
+        println!(
+            "serving at {}; Ctrl-C stops",
+            bus.address().unwrap_or_default()
+        );
         tokio::signal::ctrl_c().await?;
     }
     tokio::join!(accounts.stop(), rates.stop());
@@ -81,6 +99,10 @@ async fn be_a_customer(bus: &Bus) -> Result<(), Error> {
 
     let mut notices = bus.subscribe::<String>("notices.>").await?;
     let position = bus.store("notices.holidays", "closed on Monday").await?;
-    println!("notice {}: {}", position.offset, notices.next().await?.value);
+    println!(
+        "notice {}: {}",
+        position.offset,
+        notices.next().await?.value
+    );
     Ok(())
 }

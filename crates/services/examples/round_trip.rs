@@ -26,14 +26,20 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
     let path = std::env::temp_dir().join(format!("round-trip-{}.sock", std::process::id()));
     let unix = format!("unix:{}", path.display());
-    for (link, address) in
-        [("two processes, Unix socket", &*unix), ("two processes, TCP", "127.0.0.1:0")]
-    {
+    for (link, address) in [
+        ("two processes, Unix socket", &*unix),
+        ("two processes, TCP", "127.0.0.1:0"),
+    ] {
         let mut worker = Command::new(std::env::current_exe()?);
-        let mut worker =
-            worker.arg(address).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
-        let printed_address =
-            worker.stdout.take().and_then(|stdout| BufReader::new(stdout).lines().next());
+        let mut worker = worker
+            .arg(address)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()?;
+        let printed_address = worker
+            .stdout
+            .take()
+            .and_then(|stdout| BufReader::new(stdout).lines().next());
         let bus = Bus::connect(&printed_address.ok_or("the worker has not started")??).await?;
         measure(link, &bus).await?;
         bus.close().await;

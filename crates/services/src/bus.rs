@@ -64,7 +64,10 @@ impl Bus {
             address,
             running: Mutex::new(Some((server, task))),
         };
-        let bus = Bus { link: Arc::new(link), timeout: TIMEOUT };
+        let bus = Bus {
+            link: Arc::new(link),
+            timeout: TIMEOUT,
+        };
         // The flush makes sure that all nodes know the reply subscription before the first request is sent.
         bus.flush().await?;
         Ok(bus)
@@ -72,7 +75,14 @@ impl Bus {
 
     /// Opens a second connection to the same hub or broker. It is a session and a worker of its own.
     pub async fn connect_again(&self) -> Result<Bus, Error> {
-        let server = self.link.running.lock().as_ref().ok_or(Error::Closed)?.0.clone();
+        let server = self
+            .link
+            .running
+            .lock()
+            .as_ref()
+            .ok_or(Error::Closed)?
+            .0
+            .clone();
         let bus = Bus::open(self.env().clone(), self.link.options.clone(), server).await?;
         Ok(bus.with_timeout(self.timeout))
     }
@@ -86,7 +96,10 @@ impl Bus {
     /// A handle to this connection with another limit on how long an operation waits. The default is 10 seconds.
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Bus {
-        Bus { link: self.link.clone(), timeout }
+        Bus {
+            link: self.link.clone(),
+            timeout,
+        }
     }
 
     /// Sends a message to all subscribers of a subject, and to one member of each queue group. It arrives at most once.
@@ -99,7 +112,14 @@ impl Bus {
     ) -> Result<(), Error> {
         let payload = &json::encode(value)?;
         self.client()
-            .publish(Message { subject, payload, ..Message::default() }, self.timeout)
+            .publish(
+                Message {
+                    subject,
+                    payload,
+                    ..Message::default()
+                },
+                self.timeout,
+            )
             .await
     }
 
@@ -114,7 +134,9 @@ impl Bus {
             let _ = self.flush().await;
         }
         self.client().close();
-        let Some((server, task)) = self.link.running.lock().take() else { return };
+        let Some((server, task)) = self.link.running.lock().take() else {
+            return;
+        };
         let _ = task.await;
         server.release().await;
     }
@@ -140,7 +162,9 @@ impl Drop for SharedConnection {
 
 impl fmt::Debug for Bus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Bus").field("address", &self.address()).finish_non_exhaustive()
+        f.debug_struct("Bus")
+            .field("address", &self.address())
+            .finish_non_exhaustive()
     }
 }
 
@@ -162,8 +186,11 @@ impl Options {
             ));
         }
         let mut hub = Hub::start(&env);
-        let scope =
-            if self.listens_anywhere { ListenScope::Anywhere } else { ListenScope::Loopback };
+        let scope = if self.listens_anywhere {
+            ListenScope::Anywhere
+        } else {
+            ListenScope::Loopback
+        };
         let listening = hub.listen(address, scope).await;
         listening.map_err(|error| cannot_open(address, error))?;
         Bus::open(env, self, Server::Hub(Arc::new(hub))).await
@@ -179,8 +206,14 @@ impl Options {
             }
             None => env,
         };
-        let addresses =
-            addresses.split(',').map(|address| address.trim().trim_start_matches("nats://"));
-        Bus::open(env, self, Server::Remote(addresses.map(str::to_owned).collect())).await
+        let addresses = addresses
+            .split(',')
+            .map(|address| address.trim().trim_start_matches("nats://"));
+        Bus::open(
+            env,
+            self,
+            Server::Remote(addresses.map(str::to_owned).collect()),
+        )
+        .await
     }
 }

@@ -18,14 +18,19 @@ pub(crate) fn with_call_chain<F: Future>(
     actor_filter: Option<&str>,
     handler: F,
 ) -> impl Future<Output = F::Output> + use<F> {
-    let waiting_actors = headers::get(header_block, headers::CHAIN).into_iter().chain(actor_filter);
+    let waiting_actors = headers::get(header_block, headers::CHAIN)
+        .into_iter()
+        .chain(actor_filter);
     CHAIN.scope(Vec::from_iter(waiting_actors).join(" "), handler)
 }
 
 /// The call chain to send with a request of the current task, if it has one. Fails if an actor in the chain would get the request.
 pub(crate) fn chain_for_request(subject: &str) -> Result<Option<String>, Error> {
     let chain = CHAIN.try_with(String::clone).unwrap_or_default();
-    if chain.split_whitespace().any(|filter| subjects::matches(filter, subject)) {
+    if chain
+        .split_whitespace()
+        .any(|filter| subjects::matches(filter, subject))
+    {
         return Err(Error::Cycle(subject.to_owned()));
     }
     Ok(Some(chain).filter(|chain| !chain.is_empty()))

@@ -76,7 +76,12 @@ struct PendingRequest<'a>(&'a Client, u64);
 impl Client {
     fn new(env: Env) -> Client {
         let inbox = format!("{INBOX_PREFIX}{}.", random_name(&env));
-        Client { env, inbox, state: Mutex::default(), connection_changed: Notify::new() }
+        Client {
+            env,
+            inbox,
+            state: Mutex::default(),
+            connection_changed: Notify::new(),
+        }
     }
 
     /// A private subject that is not one for replies.
@@ -114,9 +119,18 @@ impl Client {
             let id = state.new_id();
             state.write_message(
                 send_buffer,
-                &Message { reply: &format!("{}{id}", self.inbox), ..message },
+                &Message {
+                    reply: &format!("{}{id}", self.inbox),
+                    ..message
+                },
             )?;
-            state.requests.insert(id, Request { subject: message.subject.to_owned(), reply });
+            state.requests.insert(
+                id,
+                Request {
+                    subject: message.subject.to_owned(),
+                    reply,
+                },
+            );
             Ok(id)
         });
         // This guard removes the request's entry if the caller stops waiting.
@@ -135,7 +149,9 @@ impl Client {
 
     async fn round_trip(&self, timeout: Duration) -> Result<(), Error> {
         let done = self
-            .write_when_ready(timeout, |state, send_buffer| Ok(state.ping(send_buffer, None)))
+            .write_when_ready(timeout, |state, send_buffer| {
+                Ok(state.ping(send_buffer, None))
+            })
             .await?;
         await_response(timeout, done).await
     }
@@ -148,7 +164,10 @@ impl Client {
         subscriptions
             .values()
             .for_each(|subscription| subscription.sink.send_event(Event::Disconnected));
-        state.send_buffer.iter().for_each(|send_buffer| send_buffer.close());
+        state
+            .send_buffer
+            .iter()
+            .for_each(|send_buffer| send_buffer.close());
         self.connection_changed.notify_waiters();
     }
 
@@ -179,7 +198,9 @@ impl Client {
         };
         // A loop that only publishes must let the other tasks of its thread run.
         tokio::task::coop::consume_budget().await;
-        timeout(max_wait, sending).await.unwrap_or(Err(Error::Disconnected))
+        timeout(max_wait, sending)
+            .await
+            .unwrap_or(Err(Error::Disconnected))
     }
 }
 
@@ -192,7 +213,10 @@ impl ClientState {
     fn write_message(&self, send_buffer: &SendBuffer, message: &Message<'_>) -> Result<(), Error> {
         let bytes = message.headers.len() + message.payload.len();
         if bytes > self.payload_max {
-            return Err(Error::TooLarge { bytes, bytes_max: self.payload_max });
+            return Err(Error::TooLarge {
+                bytes,
+                bytes_max: self.payload_max,
+            });
         }
         send_buffer.put(|out| codec::put_message(out, None, message));
         Ok(())

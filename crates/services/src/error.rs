@@ -73,10 +73,16 @@ impl Error {
     /// Fails if the NATS headers of a reply or a push report an error. The broker uses the code 503 for a call that did not run, and 504 for one with an unknown outcome.
     pub(crate) fn check_headers(header_block: &[u8]) -> Result<(), Error> {
         if headers::is_no_responders(header_block) {
-            return Err(Error::NoResponders("Nobody subscribes to the subject.".to_owned()));
+            return Err(Error::NoResponders(
+                "Nobody subscribes to the subject.".to_owned(),
+            ));
         }
-        let Some(code) = headers::get(header_block, headers::ERROR_CODE) else { return Ok(()) };
-        let text = headers::get(header_block, headers::ERROR).unwrap_or_default().to_owned();
+        let Some(code) = headers::get(header_block, headers::ERROR_CODE) else {
+            return Ok(());
+        };
+        let text = headers::get(header_block, headers::ERROR)
+            .unwrap_or_default()
+            .to_owned();
         Err(match code.parse().unwrap_or(500) {
             503 => Error::NoResponders(text),
             504 => Error::Unknown(text),
@@ -98,12 +104,19 @@ pub struct Failure {
 impl Failure {
     /// A failure with a code and a reason.
     pub fn new(code: u16, text: impl Into<String>) -> Failure {
-        Failure { code, text: text.into() }
+        Failure {
+            code,
+            text: text.into(),
+        }
     }
 
     pub(crate) fn to_headers(&self) -> HeaderBlockBuilder {
         // With 503, a caller would repeat a call that has run.
-        let code = if matches!(self.code, 503 | 504) { 500 } else { self.code };
+        let code = if matches!(self.code, 503 | 504) {
+            500
+        } else {
+            self.code
+        };
         let text = String::from_iter(self.text.chars().take(1_000));
         HeaderBlockBuilder::default()
             .with(headers::ERROR_CODE, code.to_string())

@@ -50,20 +50,34 @@ enum Socket {
 impl Hub {
     pub(crate) fn start(env: &Env) -> Hub {
         let state = Mutex::new(HubState::new(env.clock.clone()));
-        let shared = Arc::new(HubShared { env: env.clone(), state, timer_wakeup: Notify::new() });
+        let shared = Arc::new(HubShared {
+            env: env.clone(),
+            state,
+            timer_wakeup: Notify::new(),
+        });
         let mut tasks = JoinSet::new();
         tasks.spawn(shared.clone().run_timers());
-        Hub { address: None, shared, tasks: Mutex::new(tasks) }
+        Hub {
+            address: None,
+            shared,
+            tasks: Mutex::new(tasks),
+        }
     }
 
     /// Lets the hub, the in-process NATS server, accept connections at `HOST:PORT` or `unix:PATH`. `scope` says whether the host must be a loopback address.
     pub(crate) async fn listen(&mut self, address: &str, scope: ListenScope) -> io::Result<()> {
         let net = &self.shared.env.net;
         let (socket, address) = match address.strip_prefix("unix:") {
-            Some(path) => (Socket::Unix(net.listen_unix(Path::new(path)).await?), address.into()),
+            Some(path) => (
+                Socket::Unix(net.listen_unix(Path::new(path)).await?),
+                address.into(),
+            ),
             None => {
-                let socket_address =
-                    *net.resolve(address).await?.first().ok_or(io::ErrorKind::NotFound)?;
+                let socket_address = *net
+                    .resolve(address)
+                    .await?
+                    .first()
+                    .ok_or(io::ErrorKind::NotFound)?;
                 if !socket_address.ip().is_loopback() && scope == ListenScope::Loopback {
                     return Err(io::Error::other(
                         "a hub has no authentication; use a loopback address, or Options::listen_anywhere",
@@ -75,7 +89,9 @@ impl Hub {
             }
         };
         self.address = Some(address);
-        self.tasks.get_mut().spawn(self.shared.clone().accept_loop(socket));
+        self.tasks
+            .get_mut()
+            .spawn(self.shared.clone().accept_loop(socket));
         Ok(())
     }
 
@@ -84,7 +100,10 @@ impl Hub {
         let (client_end, server_end) = tokio::io::duplex(4 * BUFFER_BYTES);
         let mut tasks = self.tasks.lock();
         while tasks.try_join_next().is_some() {}
-        tasks.spawn(connection::serve(self.shared.clone(), Stream::Simulated(server_end)));
+        tasks.spawn(connection::serve(
+            self.shared.clone(),
+            Stream::Simulated(server_end),
+        ));
         Stream::Simulated(client_end)
     }
 

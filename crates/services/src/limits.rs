@@ -58,8 +58,11 @@ pub(crate) const CONNECTIONS_MAX: usize = 1_024;
 /// The names of all subscriptions, and 64 bytes for each.
 pub(crate) const SUBSCRIPTION_BYTES_MAX: usize = 32 << 20;
 /// Actors without state, and the memory of all states.
-pub(crate) const ACTORS: actors::Limits =
-    actors::Limits { actors: 2_000_000, stored_bytes: 1 << 30, has_authentication: false };
+pub(crate) const ACTORS: actors::Limits = actors::Limits {
+    actors: 2_000_000,
+    stored_bytes: 1 << 30,
+    has_authentication: false,
+};
 /// The subjects with a timed push.
 pub(crate) const TIMERS_MAX: usize = 100_000;
 /// How long a worker may take for a timed push.

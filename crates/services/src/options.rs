@@ -19,12 +19,18 @@ pub struct Options {
 impl Options {
     /// Logs in with a password.
     pub fn user(self, name: &str, password: &str) -> Options {
-        Options { user: Some((name.to_owned(), password.to_owned())), ..self }
+        Options {
+            user: Some((name.to_owned(), password.to_owned())),
+            ..self
+        }
     }
 
     /// Logs in with a bearer token.
     pub fn token(self, token: &str) -> Options {
-        Options { token: Some(token.to_owned()), ..self }
+        Options {
+            token: Some(token.to_owned()),
+            ..self
+        }
     }
 
     /// Connects only with TLS. It trusts the authorities in a PEM file, or else those of the operating system.
@@ -33,20 +39,29 @@ impl Options {
         let trust = authorities
             .map(|path| config::KeyStoreSource::File(path.to_owned(), Default::default()));
         Options {
-            tls: Some(config::TlsSettings { truststore: trust, ..Default::default() }),
+            tls: Some(config::TlsSettings {
+                truststore: trust,
+                ..Default::default()
+            }),
             ..self
         }
     }
 
     /// Names the queue group of this program's services and actors. It is `q` otherwise, as in other NATS clients.
     pub fn group(self, name: &str) -> Options {
-        Options { group: Some(name.to_owned()), ..self }
+        Options {
+            group: Some(name.to_owned()),
+            ..self
+        }
     }
 
     /// Lets [`Options::listen`] take an address that other machines can reach. A hub has no login and no TLS, so
     /// any client can read and call everything.
     pub fn listen_anywhere(self) -> Options {
-        Options { listens_anywhere: true, ..self }
+        Options {
+            listens_anywhere: true,
+            ..self
+        }
     }
 
     pub(crate) fn has_tls_or_credentials(&self) -> bool {
@@ -62,10 +77,15 @@ impl Options {
 impl fmt::Debug for Options {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let user = self.user.as_ref().map(|(name, _)| name);
-        f.debug_struct("Options").field("user", &user).finish_non_exhaustive()
+        f.debug_struct("Options")
+            .field("user", &user)
+            .finish_non_exhaustive()
     }
 }
 
 pub(crate) fn cannot_open(address: &str, reason: impl fmt::Display) -> Error {
-    Error::Open { address: address.to_owned(), reason: reason.to_string() }
+    Error::Open {
+        address: address.to_owned(),
+        reason: reason.to_string(),
+    }
 }

@@ -28,7 +28,12 @@ impl Bus {
         subject: &str,
         value: &(impl Serialize + ?Sized),
     ) -> Result<R, Error> {
-        self.request_once(subject, HeaderBlockBuilder::default(), &json::encode(value)?).await
+        self.request_once(
+            subject,
+            HeaderBlockBuilder::default(),
+            &json::encode(value)?,
+        )
+        .await
     }
 
     /// Sends a request and returns its reply. Meanwhile, `callback` handles the requests that the worker sends back with [`Caller::call_back`](crate::Caller::call_back).
@@ -51,7 +56,9 @@ impl Bus {
         let mut pending_reply = pin!(self.request_once(subject, header_block, &payload));
         let serve_callbacks = async {
             while let Some(event) = callback_requests.next().await {
-                let Event::Message(request) = event else { continue };
+                let Event::Message(request) = event else {
+                    continue;
+                };
                 let handler = async {
                     let result = callback(decode_call(&request.payload)?).await?;
                     Ok((HeaderBlockBuilder::default(), json::encode(&result)?))
@@ -75,7 +82,8 @@ impl Bus {
         subject: &str,
         value: &(impl Serialize + ?Sized),
     ) -> Result<Place, Error> {
-        self.request_with_retries(subject, &random_name(self.env()), &json::encode(value)?).await
+        self.request_with_retries(subject, &random_name(self.env()), &json::encode(value)?)
+            .await
     }
 
     /// Gives the subjects of a pattern a meaning: actors, timed pushes, or stored events.
@@ -133,7 +141,12 @@ impl Bus {
             header_block.with_optional(headers::CHAIN, chain::chain_for_request(subject)?);
         // This header asks the broker for errors with a code, which `check_headers` decodes.
         let headers = &header_block.with(headers::ERRORS, "typed").finish();
-        let message = Message { subject, reply: "", headers, payload };
+        let message = Message {
+            subject,
+            reply: "",
+            headers,
+            payload,
+        };
         let reply = self.client().request(message, self.timeout).await?;
         Error::check_headers(&reply.headers)?;
         json::decode(&reply.payload)

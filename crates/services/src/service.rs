@@ -75,8 +75,13 @@ impl Bus {
                     .await
                     .flatten();
                 service_info.record_call(started_at, &outcome);
-                send_reply(&service_info.bus, &call.reply, outcome, HeaderBlockBuilder::default())
-                    .await;
+                send_reply(
+                    &service_info.bus,
+                    &call.reply,
+                    outcome,
+                    HeaderBlockBuilder::default(),
+                )
+                .await;
             }
         };
 
@@ -91,7 +96,10 @@ impl Bus {
                     running.spawn(handle_call(call));
                 }
             }
-            timeout(DRAIN, async { while running.join_next().await.is_some() {} }).await;
+            timeout(DRAIN, async {
+                while running.join_next().await.is_some() {}
+            })
+            .await;
         });
         Ok(Service { stop, task })
     }
@@ -107,7 +115,11 @@ impl Service {
 
 impl Caller {
     pub(crate) fn from_call(bus: &Bus, call: &OwnedMessage) -> Caller {
-        Caller { bus: bus.clone(), subject: call.subject.clone(), headers: call.headers.clone() }
+        Caller {
+            bus: bus.clone(),
+            subject: call.subject.clone(),
+            headers: call.headers.clone(),
+        }
     }
 
     /// The subject of the call.
@@ -137,7 +149,9 @@ impl Caller {
         let inbox = headers::get(&self.headers, headers::CALLBACK);
         match inbox.filter(|subject| subject.starts_with(subjects::INBOX_PREFIX)) {
             Some(inbox) => self.bus.request(inbox, value).await,
-            None => Err(Error::NoResponders("The caller takes no callbacks.".to_owned())),
+            None => Err(Error::NoResponders(
+                "The caller takes no callbacks.".to_owned(),
+            )),
         }
     }
 }

@@ -43,7 +43,10 @@ pub struct Place {
 impl Bus {
     /// Receives all messages of a filter that are sent after this has returned.
     pub async fn subscribe<T>(&self, filter: &str) -> Result<Subscription<T>, Error> {
-        Ok(Subscription { feed: Feed::open(self, filter, None).await?, values: PhantomData })
+        Ok(Subscription {
+            feed: Feed::open(self, filter, None).await?,
+            values: PhantomData,
+        })
     }
 
     /// Shares the messages of a filter with the other members of a queue group. Each goes to one member.
@@ -52,7 +55,10 @@ impl Bus {
         filter: &str,
         group: &str,
     ) -> Result<Subscription<T>, Error> {
-        Ok(Subscription { feed: Feed::open(self, filter, Some(group)).await?, values: PhantomData })
+        Ok(Subscription {
+            feed: Feed::open(self, filter, Some(group)).await?,
+            values: PhantomData,
+        })
     }
 }
 
@@ -74,10 +80,19 @@ impl<T: DeserializeOwned> Subscription<T> {
 
 impl<T: DeserializeOwned> Message<T> {
     fn read(
-        OwnedMessage { subject, headers: block, payload, .. }: OwnedMessage,
+        OwnedMessage {
+            subject,
+            headers: block,
+            payload,
+            ..
+        }: OwnedMessage,
     ) -> Result<Message<T>, Error> {
         Error::check_headers(&block)?;
-        Ok(Message { subject, value: json::decode(&payload)?, place: Place::read(&block) })
+        Ok(Message {
+            subject,
+            value: json::decode(&payload)?,
+            place: Place::read(&block),
+        })
     }
 }
 

@@ -72,7 +72,10 @@ impl SendBuffer {
             return;
         }
         if pending.bytes.len() > PENDING_BYTES_MAX {
-            *pending = Pending { bytes: Vec::new(), is_closed: true };
+            *pending = Pending {
+                bytes: Vec::new(),
+                is_closed: true,
+            };
             return self.overflowed.notify_one();
         }
 
@@ -124,10 +127,14 @@ impl SendBuffer {
 
             // The timeout applies to each part, so that a slow but steady reader is not cut off.
             for part in bytes.chunks(4 * BUFFER_BYTES) {
-                timeout(STALL, writer.write_all(part)).await.ok_or(CloseReason::SlowReader)??;
+                timeout(STALL, writer.write_all(part))
+                    .await
+                    .ok_or(CloseReason::SlowReader)??;
             }
 
-            timeout(STALL, writer.flush()).await.ok_or(CloseReason::SlowReader)??;
+            timeout(STALL, writer.flush())
+                .await
+                .ok_or(CloseReason::SlowReader)??;
             if is_last {
                 return Ok(());
             }

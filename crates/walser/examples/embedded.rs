@@ -3,7 +3,9 @@
 use walser::{Options, StartError};
 
 fn main() -> Result<(), StartError> {
-    let options = std::env::args_os().nth(1).map_or_else(Options::temporary, Options::in_folder);
+    let options = std::env::args_os()
+        .nth(1)
+        .map_or_else(Options::temporary, Options::in_folder);
     let broker = options.set("num.partitions", "3").start()?;
     println!("Kafka clients connect to {}", broker.bootstrap());
     if let Some(url) = broker.console() {

@@ -93,7 +93,12 @@ pub(crate) struct QuickstartArgs {
 #[derive(Args, Debug)]
 pub(crate) struct StartArgs {
     /// A configuration file: Kafka's server.properties, or TOML when it ends in .toml.
-    #[arg(long, value_name = "FILE", env = "WALSER_CONFIG", hide_env_values = true)]
+    #[arg(
+        long,
+        value_name = "FILE",
+        env = "WALSER_CONFIG",
+        hide_env_values = true
+    )]
     pub(crate) config: Option<PathBuf>,
     /// The data directory, created if missing; the same as --set log.dirs=DIR. For several disks, list one directory for each disk,
     /// separated by commas.

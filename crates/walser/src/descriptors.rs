@@ -8,8 +8,15 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 /// Raises the soft limit on open files to the hard limit, and logs whether that is enough for `max_connections`.
 pub(crate) fn raise_open_file_limit(max_connections: usize) {
     let before = getrlimit(Resource::Nofile);
-    let set_soft_limit =
-        |current| setrlimit(Resource::Nofile, Rlimit { current, maximum: before.maximum });
+    let set_soft_limit = |current| {
+        setrlimit(
+            Resource::Nofile,
+            Rlimit {
+                current,
+                maximum: before.maximum,
+            },
+        )
+    };
     // macOS has no hard limit, but refuses a soft one beyond a setting of its kernel. This is the second attempt for that case.
     let fallback = before.current.max(Some(10_240));
     if before.current != before.maximum

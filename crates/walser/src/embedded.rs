@@ -58,7 +58,10 @@ impl TempDir {
     fn new(path: PathBuf) -> Result<TempDir, StartError> {
         match std::fs::DirBuilder::new().mode(0o700).create(&path) {
             Ok(()) => Ok(TempDir(path)),
-            Err(error) => Err(StartError::DataDir { path, reason: error.to_string() }),
+            Err(error) => Err(StartError::DataDir {
+                path,
+                reason: error.to_string(),
+            }),
         }
     }
 }
@@ -72,12 +75,19 @@ impl Drop for TempDir {
 impl Options {
     /// Keeps the data in a directory, which is created if it is missing. The next start there has all records.
     pub fn in_folder(folder: impl Into<PathBuf>) -> Options {
-        Options { data_dir: Some(folder.into()), ..Options::temporary() }
+        Options {
+            data_dir: Some(folder.into()),
+            ..Options::temporary()
+        }
     }
 
     /// Keeps the data in a new temporary directory, which is deleted when the broker stops.
     pub fn temporary() -> Options {
-        Options { data_dir: None, settings: Vec::new(), cluster_wait: Duration::from_secs(60) }
+        Options {
+            data_dir: None,
+            settings: Vec::new(),
+            cluster_wait: Duration::from_secs(60),
+        }
     }
 
     /// Adds a setting, as `walser start --set` does. A wrong one fails the start.
@@ -88,7 +98,10 @@ impl Options {
 
     /// How long the start waits for the other nodes of a cluster. A minute by default.
     pub fn wait_for_cluster(self, cluster_wait: Duration) -> Options {
-        Options { cluster_wait, ..self }
+        Options {
+            cluster_wait,
+            ..self
+        }
     }
 
     /// Starts the broker on a thread of its own, and blocks until clients can connect.
@@ -97,8 +110,11 @@ impl Options {
             let name = u128::from_be_bytes(Env::system().random.id());
             std::env::temp_dir().join(format!("walser-{name:032x}"))
         });
-        let temp_dir =
-            self.data_dir.is_none().then(|| TempDir::new(data_dir.clone())).transpose()?;
+        let temp_dir = self
+            .data_dir
+            .is_none()
+            .then(|| TempDir::new(data_dir.clone()))
+            .transpose()?;
         let config = self.build_config(&data_dir.to_string_lossy())?;
         let (ready_sender, ready_receiver) = mpsc::channel();
         let (stop_sender, stop_receiver) = oneshot::channel();
@@ -130,7 +146,10 @@ impl Options {
             )));
         }
 
-        let mut defaults = vec![("log.dirs", data_dir), ("listeners", "PLAINTEXT://127.0.0.1:0")];
+        let mut defaults = vec![
+            ("log.dirs", data_dir),
+            ("listeners", "PLAINTEXT://127.0.0.1:0"),
+        ];
         // `protocols` would have no effect on a protocol with its own listeners.
         if self.settings.iter().all(|(name, _)| name != "protocols") {
             defaults.extend(cfg!(feature = "http").then_some(("http.listeners", "127.0.0.1:0")));
@@ -141,10 +160,11 @@ impl Options {
 
         let mut settings = Settings::new();
         let source = Source::Flag(Arc::from("Options::set"));
-        for (name, value) in defaults
-            .into_iter()
-            .chain(self.settings.iter().map(|(name, value)| (&**name, &**value)))
-        {
+        for (name, value) in defaults.into_iter().chain(
+            self.settings
+                .iter()
+                .map(|(name, value)| (&**name, &**value)),
+        ) {
             settings
                 .set(name, value, source.clone())
                 .map_err(|error| StartError::Settings(error.to_string()))?;
@@ -152,7 +172,11 @@ impl Options {
 
         BrokerConfig::from_settings(settings).map_err(|errors| {
             StartError::Settings(
-                errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "),
+                errors
+                    .iter()
+                    .map(ToString::to_string)
+                    .collect::<Vec<_>>()
+                    .join("; "),
             )
         })
     }
@@ -238,7 +262,11 @@ fn run_broker(
         let running = running
             .ok_or_else(|| system_error("the other nodes of the cluster did not answer in time"))?;
         let _ = ready_sender.send(Addresses {
-            bootstrap: running.kafka_addresses.first().map(ToString::to_string).unwrap_or_default(),
+            bootstrap: running
+                .kafka_addresses
+                .first()
+                .map(ToString::to_string)
+                .unwrap_or_default(),
             console: running.console_urls.first().cloned(),
             rocketmq: running.rocketmq.first().copied(),
             rocketmq_remoting: running.rocketmq_remoting.first().copied(),
@@ -262,7 +290,9 @@ fn run_broker(
 
 /// Waits for the broker's thread to end, and turns a panic into an error.
 fn join_broker_thread(thread: JoinHandle<Result<(), StartError>>) -> Result<(), StartError> {
-    thread.join().unwrap_or_else(|_| Err(system_error("the broker has panicked")))
+    thread
+        .join()
+        .unwrap_or_else(|_| Err(system_error("the broker has panicked")))
 }
 
 fn system_error(reason: impl std::fmt::Display) -> StartError {

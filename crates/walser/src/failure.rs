@@ -36,12 +36,21 @@ impl FailureKind {
     pub(crate) const EXIT_CODES: &[(u8, &str)] = &[
         (0, "success"),
         (1, "failure; the message says why"),
-        (2, "the command line, the input or a setting is invalid; nothing was changed"),
+        (
+            2,
+            "the command line, the input or a setting is invalid; nothing was changed",
+        ),
         (3, "no broker answers at the address"),
-        (4, "the broker refuses: authentication failed, or the action is not permitted"),
+        (
+            4,
+            "the broker refuses: authentication failed, or the action is not permitted",
+        ),
         (5, "the topic, group, setting or file does not exist"),
         (6, "another process listens on the address"),
-        (7, "the data directory is in use, belongs to something else, or cannot be written"),
+        (
+            7,
+            "the data directory is in use, belongs to something else, or cannot be written",
+        ),
         (
             8,
             "a line of the input is invalid; the message says how many records before it were sent",
@@ -49,8 +58,10 @@ impl FailureKind {
     ];
 
     pub(crate) fn exit_codes_help() -> String {
-        let lines: Vec<String> =
-            Self::EXIT_CODES.iter().map(|(code, meaning)| format!("  {code}  {meaning}")).collect();
+        let lines: Vec<String> = Self::EXIT_CODES
+            .iter()
+            .map(|(code, meaning)| format!("  {code}  {meaning}"))
+            .collect();
         format!("Exit codes:\n{}", lines.join("\n"))
     }
 }
@@ -65,7 +76,10 @@ pub(crate) struct Failure {
 
 impl Failure {
     pub(crate) fn new(kind: FailureKind, message: impl Into<String>) -> Failure {
-        Failure { kind, messages: vec![message.into()] }
+        Failure {
+            kind,
+            messages: vec![message.into()],
+        }
     }
 
     pub(crate) fn failed(message: impl Into<String>) -> Failure {
@@ -83,14 +97,21 @@ impl Failure {
     /// Reports all invalid settings.
     pub(crate) fn invalid_settings(errors: &[broker::config::ConfigError]) -> Failure {
         let messages = errors.iter().map(ToString::to_string).collect();
-        Failure { kind: FailureKind::Usage, messages }
+        Failure {
+            kind: FailureKind::Usage,
+            messages,
+        }
     }
 
     /// Merges `failures` into one, whose exit code is that of the first. Returns `Ok` if there are none.
     pub(crate) fn combine(failures: Vec<Failure>) -> Result<(), Failure> {
         let mut failures = failures.into_iter();
-        let Some(mut first) = failures.next() else { return Ok(()) };
-        first.messages.extend(failures.flat_map(|failure| failure.messages));
+        let Some(mut first) = failures.next() else {
+            return Ok(());
+        };
+        first
+            .messages
+            .extend(failures.flat_map(|failure| failure.messages));
         Err(first)
     }
 
@@ -117,9 +138,13 @@ impl From<ClientError> for Failure {
             | ClientError::ConnectionLost { .. }
             | ClientError::NotKafka { .. }
             | ClientError::Tls { .. }
-            | ClientError::NoToken { is_refused: false, .. }
+            | ClientError::NoToken {
+                is_refused: false, ..
+            }
             | ClientError::Timeout { .. } => FailureKind::Unreachable,
-            ClientError::NoToken { is_refused: true, .. } => FailureKind::Denied,
+            ClientError::NoToken {
+                is_refused: true, ..
+            } => FailureKind::Denied,
             ClientError::BadAddress { .. } => FailureKind::Usage,
             _ => error.code().map_or(FailureKind::Failed, kind_of_error_code),
         };
@@ -128,8 +153,17 @@ impl From<ClientError> for Failure {
                 "{error} Start one with 'walser quickstart', or name another with --bootstrap-server"
             ),
             // Walser's own admin commands travel inside an Envelope request, whose name means nothing to a user.
-            ClientError::Broker { api: "Envelope", subject, code, .. } => {
-                format!("{subject} refused the command: {} ({})", code.message(), code.name())
+            ClientError::Broker {
+                api: "Envelope",
+                subject,
+                code,
+                ..
+            } => {
+                format!(
+                    "{subject} refused the command: {} ({})",
+                    code.message(),
+                    code.name()
+                )
             }
             ClientError::NotKafka { .. } => {
                 format!("{error} A broker with authentication needs --ca, and --user or --cert")
@@ -186,9 +220,10 @@ impl From<std::io::Error> for Failure {
     /// Converts an I/O error. A broken pipe, as in `walser ... | head`, ends the command silently with exit code 0.
     fn from(error: std::io::Error) -> Failure {
         match error.kind() {
-            std::io::ErrorKind::BrokenPipe => {
-                Failure { kind: FailureKind::OutputClosed, messages: Vec::new() }
-            }
+            std::io::ErrorKind::BrokenPipe => Failure {
+                kind: FailureKind::OutputClosed,
+                messages: Vec::new(),
+            },
             _ => Failure::failed(error.to_string()),
         }
     }
@@ -209,7 +244,10 @@ mod tests {
 
         assert_eq!(failure.kind, FailureKind::Denied);
         assert!(
-            failure.messages.concat().starts_with("host:9092 refused the command: "),
+            failure
+                .messages
+                .concat()
+                .starts_with("host:9092 refused the command: "),
             "{failure:?}"
         );
     }

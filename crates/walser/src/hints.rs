@@ -5,7 +5,10 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 /// Adds a tip to a usage error if the user has typed an option or a subcommand of another tool, such as Kafka's scripts.
 pub(crate) fn add_tip(mut error: clap::Error) -> clap::Error {
-    let usage = error.get(ContextKind::Usage).map(ToString::to_string).unwrap_or_default();
+    let usage = error
+        .get(ContextKind::Usage)
+        .map(ToString::to_string)
+        .unwrap_or_default();
     let (context, find_tip): (_, fn(&str) -> Option<&'static str>) = match error.kind() {
         ErrorKind::UnknownArgument => (ContextKind::InvalidArg, tip_for_option),
         ErrorKind::InvalidSubcommand if usage.contains(" amqp ") => {
@@ -88,18 +91,30 @@ mod tests {
     #[test]
     fn what_other_tools_take_leads_to_what_this_one_takes() {
         for (line, part) in [
-            ("topic consume --topic orders", "tip: the topic is given without a flag"),
+            (
+                "topic consume --topic orders",
+                "tip: the topic is given without a flag",
+            ),
             ("topic consume orders --from-beginning", "tip: leave it out"),
             ("topic --list", "'walser topic list'"),
-            ("topic produce orders --broker-list h:1", "--bootstrap-server HOST:PORT"),
-            ("topic produce orders --property=parse.key=true", "--key-separator"),
+            (
+                "topic produce orders --broker-list h:1",
+                "--bootstrap-server HOST:PORT",
+            ),
+            (
+                "topic produce orders --property=parse.key=true",
+                "--key-separator",
+            ),
             ("produce orders", "'walser topic produce'"),
         ] {
             let arguments = ["walser"].into_iter().chain(line.split(' '));
             let error = add_tip(Cli::try_parse_from(arguments).unwrap_err());
             assert_eq!(error.exit_code(), 2);
             let text = error.to_string();
-            assert!(text.contains(part) && !text.contains("as a value"), "{line}: {text}");
+            assert!(
+                text.contains(part) && !text.contains("as a value"),
+                "{line}: {text}"
+            );
         }
     }
 }

@@ -28,8 +28,9 @@ pub(crate) fn switch_to_json() {
 /// Installs the global logger, which writes to standard error. `filter` comes from `--log-level`, and `default_level` applies without it.
 pub(crate) fn init(filter: Option<&str>, default_level: &str) -> Result<(), Failure> {
     let text = filter.unwrap_or(default_level);
-    let filter: Targets =
-        silence_openraft(&add_renamed_targets(text)).parse().map_err(|error| {
+    let filter: Targets = silence_openraft(&add_renamed_targets(text))
+        .parse()
+        .map_err(|error| {
             Failure::usage(format!(
                 "--log-level (or WALSER_LOG) '{text}' is not a filter: {error}; \
              give error, warn, info, debug, trace or TARGET=LEVEL with commas between"
@@ -40,7 +41,10 @@ pub(crate) fn init(filter: Option<&str>, default_level: &str) -> Result<(), Fail
         .with_writer(std::io::stderr)
         .with_ansi(output::should_use_colour(&std::io::stderr()))
         .event_format(LogFormat(Format::default()));
-    tracing_subscriber::registry().with(filter).with(stderr_layer).init();
+    tracing_subscriber::registry()
+        .with(filter)
+        .with(stderr_layer)
+        .init();
     Ok(())
 }
 
@@ -67,18 +71,30 @@ const RENAMED_TARGETS: [(&str, &[&str]); 3] = [
             "walser_rocketmq::driver",
         ],
     ),
-    ("walser_drivers", &["walser_notify::driver::shards", "walser_schema_registry::driver"]),
+    (
+        "walser_drivers",
+        &[
+            "walser_notify::driver::shards",
+            "walser_schema_registry::driver",
+        ],
+    ),
     ("walser_stomp", &["walser_amqp::stomp"]),
 ];
 
 /// Keeps log filters of older releases working: the level of each old target in [`RENAMED_TARGETS`] also applies to its new targets. Skips a new target if the filter already names its crate.
 fn add_renamed_targets(filter: &str) -> String {
     let mut directives = vec![filter.to_owned()];
-    for (target, level) in filter.split(',').filter_map(|directive| directive.split_once('=')) {
-        let new_targets =
-            RENAMED_TARGETS.iter().filter(|(old, _)| *old == target).flat_map(|(_, new)| *new);
+    for (target, level) in filter
+        .split(',')
+        .filter_map(|directive| directive.split_once('='))
+    {
+        let new_targets = RENAMED_TARGETS
+            .iter()
+            .filter(|(old, _)| *old == target)
+            .flat_map(|(_, new)| *new);
         let unmentioned_targets = new_targets.filter(|new| {
-            new.split_once("::").is_some_and(|(crate_name, _)| !filter.contains(crate_name))
+            new.split_once("::")
+                .is_some_and(|(crate_name, _)| !filter.contains(crate_name))
         });
         directives.extend(unmentioned_targets.map(|new| format!("{new}={level}")));
     }

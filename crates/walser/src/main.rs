@@ -40,7 +40,11 @@ fn run(cli: Cli) -> Result<(), Failure> {
         _ => "warn",
     };
 
-    let filter = cli.log_level.as_deref().map(units::normalize_log_filter).transpose();
+    let filter = cli
+        .log_level
+        .as_deref()
+        .map(units::normalize_log_filter)
+        .transpose();
     logging::init(filter.map_err(Failure::usage)?.as_deref(), default_level)?;
     match cli.verb {
         Verb::Quickstart(args) => verbs::quickstart::run(&args),

@@ -18,7 +18,11 @@ pub(crate) fn should_use_colour(stream: &impl IsTerminal) -> bool {
 /// This program as it was called, so that printed commands can be copied.
 pub(crate) fn program_name() -> String {
     let invoked_as = std::env::args().next().unwrap_or_default();
-    if invoked_as.contains('/') { invoked_as } else { "walser".to_owned() }
+    if invoked_as.contains('/') {
+        invoked_as
+    } else {
+        "walser".to_owned()
+    }
 }
 
 /// Rows of a table with named columns.
@@ -30,7 +34,10 @@ pub(crate) struct Rows {
 
 impl Rows {
     pub(crate) fn new(columns: &'static [&'static str]) -> Rows {
-        Rows { columns, rows: Vec::new() }
+        Rows {
+            columns,
+            rows: Vec::new(),
+        }
     }
 
     pub(crate) fn push<const N: usize>(&mut self, cells: [Value; N]) {
@@ -40,10 +47,15 @@ impl Rows {
 
     /// Leaves out the last column if no row has a value there.
     pub(crate) fn drop_last_column_if_empty(&mut self) {
-        let is_empty = self.rows.iter().all(|row| row.last().is_some_and(Value::is_null));
+        let is_empty = self
+            .rows
+            .iter()
+            .all(|row| row.last().is_some_and(Value::is_null));
         if is_empty && let Some((_, columns)) = self.columns.split_last() {
             self.columns = columns;
-            self.rows.iter_mut().for_each(|row| row.truncate(columns.len()));
+            self.rows
+                .iter_mut()
+                .for_each(|row| row.truncate(columns.len()));
         }
     }
 
@@ -60,7 +72,9 @@ impl Rows {
         let object = |row: &Vec<Value>| {
             let pairs = self.columns.iter().zip(row);
             Value::Object(
-                pairs.map(|(name, cell)| (name.replace(' ', "_"), cell.clone())).collect(),
+                pairs
+                    .map(|(name, cell)| (name.replace(' ', "_"), cell.clone()))
+                    .collect(),
             )
         };
         Value::Array(self.rows.iter().map(object).collect())
@@ -210,8 +224,11 @@ pub(crate) fn byte_progress_bar(total: Option<u64>) -> ProgressBar {
 }
 
 fn progress_bar(total: Option<u64>, [bar_template, spinner_template]: [&str; 2]) -> ProgressBar {
-    let style =
-        ProgressStyle::with_template(if total.is_some() { bar_template } else { spinner_template });
+    let style = ProgressStyle::with_template(if total.is_some() {
+        bar_template
+    } else {
+        spinner_template
+    });
     ProgressBar::with_draw_target(total, ProgressDrawTarget::stderr())
         .with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
 }
@@ -237,7 +254,12 @@ mod tests {
 
     #[test]
     fn thousands_are_separated() {
-        for (number, text) in [(0, "0"), (999, "999"), (1000, "1,000"), (1_234_567, "1,234,567")] {
+        for (number, text) in [
+            (0, "0"),
+            (999, "999"),
+            (1000, "1,000"),
+            (1_234_567, "1,234,567"),
+        ] {
             assert_eq!(format_count(number), text);
         }
     }
@@ -247,7 +269,10 @@ mod tests {
         let mut rows = Rows::new(&["name", "in sync"]);
         rows.push([json!("a long name"), json!([1, 2])]);
         rows.push([json!("b"), json!(null)]);
-        assert_eq!(rows.to_table(), "NAME         IN SYNC\na long name  1,2\nb            -\n");
+        assert_eq!(
+            rows.to_table(),
+            "NAME         IN SYNC\na long name  1,2\nb            -\n"
+        );
         assert_eq!(
             rows.to_json(),
             json!([{"name": "a long name", "in_sync": [1, 2]}, {"name": "b", "in_sync": null}])

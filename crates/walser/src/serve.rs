@@ -95,7 +95,9 @@ pub async fn serve_on(
 
     // Start.
     let started = start_broker(&env, config, &mut kafka_listeners, &mut protocols, stop).await?;
-    let Some(broker) = started else { return Ok(None) };
+    let Some(broker) = started else {
+        return Ok(None);
+    };
     if let Some(reason) = features::missing_driver_error(&broker) {
         broker.stop().await;
         return Err(StartError::Settings(reason));
@@ -104,12 +106,18 @@ pub async fn serve_on(
     // A single node stores the admin's password before any client can log in. A member of a cluster has to serve first, because
     // the leader sends it the change through its listener.
     let is_single_node = broker.image().brokers().count() == 1;
-    let mut admin_password = if is_single_node { ensure_admin(&broker).await } else { None };
+    let mut admin_password = if is_single_node {
+        ensure_admin(&broker).await
+    } else {
+        None
+    };
 
     let kafka = kafka::Server::new(broker.clone());
     let gateway = Gateway::start(broker.clone(), client::Pipes(Arc::new(kafka.pipes())));
     protocols.attach(&gateway, &env);
-    gateway.internal_client().spawn(features::warn_of_missing_drivers(broker.clone()));
+    gateway
+        .internal_client()
+        .spawn(features::warn_of_missing_drivers(broker.clone()));
     gateway.start_serving();
 
     // Serve.
@@ -150,8 +158,9 @@ async fn start_broker(
     let endpoints = kafka_listeners.advertised_endpoints(&config);
     let directory = config.metadata_log_dir.clone();
     let to_start_error = |error| convert_start_error(directory.clone(), error);
-    let starting =
-        Broker::prepare_start(env.clone(), config, endpoints).await.map_err(to_start_error)?;
+    let starting = Broker::prepare_start(env.clone(), config, endpoints)
+        .await
+        .map_err(to_start_error)?;
 
     let waiting_node = starting.starting_node();
     let mut startup = starting.finish();
@@ -235,7 +244,13 @@ impl RunningNode {
 
     /// Performs a controlled shutdown: drains the clients of the protocols other than Kafka, hands partition leadership to other nodes, ends the remaining connections, then syncs and closes every log.
     pub async fn stop(self) -> Result<(), StartError> {
-        let RunningNode { broker, kafka, gateway, mut protocols, .. } = self;
+        let RunningNode {
+            broker,
+            kafka,
+            gateway,
+            mut protocols,
+            ..
+        } = self;
 
         protocols.stop(StopPhase::FailReadiness, &gateway).await;
         protocols.stop(StopPhase::RedirectClients, &gateway).await;

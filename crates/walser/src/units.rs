@@ -94,7 +94,10 @@ pub(crate) fn normalize_log_filter(text: &str) -> Result<String, String> {
     }
     };
     let parts = text.split(',').filter(|part| !part.trim().is_empty());
-    Ok(parts.map(directive).collect::<Result<Vec<_>, _>>()?.join(","))
+    Ok(parts
+        .map(directive)
+        .collect::<Result<Vec<_>, _>>()?
+        .join(","))
 }
 
 #[cfg(test)]

@@ -58,7 +58,10 @@ use crate::failure::{Failure, FailureKind};
 pub(crate) fn block_on_command(
     command: impl Future<Output = Result<(), Failure>>,
 ) -> Result<(), Failure> {
-    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(command)
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?
+        .block_on(command)
 }
 
 /// Builds what a client needs to connect with the credentials on the command line: an `Env` whose network uses TLS if needed, and the client options with the SASL login. It does not connect yet.
@@ -86,7 +89,10 @@ fn prompt_yes_no(question: &str) -> std::io::Result<Option<bool>> {
     eprint!("{question} [y/N] ");
     let mut answer = String::new();
     std::io::stdin().read_line(&mut answer)?;
-    Ok(Some(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes")))
+    Ok(Some(matches!(
+        answer.trim().to_lowercase().as_str(),
+        "y" | "yes"
+    )))
 }
 
 /// Asks the user to confirm a change. Returns true after `--yes` or a yes to `question`, and false for `--dry-run`. Fails if the user says no, or if there is no terminal to ask on.
@@ -97,7 +103,9 @@ fn confirm_change(consent: &Consent, question: &str) -> Result<bool, Failure> {
     match prompt_yes_no(question)? {
         Some(true) => Ok(true),
         Some(false) => Err(Failure::failed("nothing was changed")),
-        None => Err(Failure::usage("nothing was changed; give --yes to go on as shown")),
+        None => Err(Failure::usage(
+            "nothing was changed; give --yes to go on as shown",
+        )),
     }
 }
 
@@ -106,15 +114,16 @@ fn confirm_change(consent: &Consent, question: &str) -> Result<bool, Failure> {
 pub(crate) async fn connect(connection: &ConnectionArgs) -> Result<Cluster, Failure> {
     let (env, options) = client_settings(connection, "walser-cli")?;
     let has_login = options.login.is_some();
-    Cluster::connect(&env, &connection.bootstrap_server, options).await.map_err(|error| match error
-    {
-        // A broker that requires authentication closes the connection of a client that does not log in.
-        ClientError::ConnectionLost { .. } if !has_login => Failure::new(
-            FailureKind::Unreachable,
-            format!("{error}; if the broker has authentication, add --user"),
-        ),
-        error => connection_failure(connection, error),
-    })
+    Cluster::connect(&env, &connection.bootstrap_server, options)
+        .await
+        .map_err(|error| match error {
+            // A broker that requires authentication closes the connection of a client that does not log in.
+            ClientError::ConnectionLost { .. } if !has_login => Failure::new(
+                FailureKind::Unreachable,
+                format!("{error}; if the broker has authentication, add --user"),
+            ),
+            error => connection_failure(connection, error),
+        })
 }
 
 /// Converts the error of a first connection. The usual message suggests `walser quickstart`, but a user who gives credentials already has a cluster, and gets other advice.

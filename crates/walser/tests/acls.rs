@@ -23,7 +23,10 @@ fn start(sandbox: &Sandbox, super_users: &str) -> Broker {
     ];
     let arguments = Vec::from_iter(settings.into_iter().flat_map(|setting| ["--set", setting]));
     let mut broker = sandbox.start(&arguments);
-    let mut addresses = broker.address.split([' ', ',']).filter(|word| word.contains("127.0.0.1:"));
+    let mut addresses = broker
+        .address
+        .split([' ', ','])
+        .filter(|word| word.contains("127.0.0.1:"));
     broker.address = addresses.next().unwrap().to_owned();
     broker
 }
@@ -58,12 +61,18 @@ fn an_entry_that_would_not_work_is_refused() {
         ("acl deny kim --read --subject a.#", "wildcard"),
         ("acl deny kim --read --topic schema:s", "can have the name"),
         ("acl deny kim --action describe --mqtt a", "name an action"),
-        ("acl deny kim --read --topic t --host 0.0.0.0", "all addresses"),
+        (
+            "acl deny kim --read --topic t --host 0.0.0.0",
+            "all addresses",
+        ),
         ("acl deny admin --read --topic t", "super.users"),
         ("quota set app* --produce 1000", "wildcard"),
     ] {
         let done = broker.run(&words(line));
-        assert!(done.code == USAGE && done.err.contains(reason), "{line}: {done:?}");
+        assert!(
+            done.code == USAGE && done.err.contains(reason),
+            "{line}: {done:?}"
+        );
     }
     assert!(listed(&broker, "acl list", "name").is_empty());
 }
@@ -75,7 +84,9 @@ async fn a_stored_entry_that_does_not_work_is_marked_and_can_be_removed() {
 
     // Kafka's API stores all of these.
     let options = ClientOptions::named("test");
-    let cluster = Cluster::connect(&env::Env::system(), &broker.address, options).await.unwrap();
+    let cluster = Cluster::connect(&env::Env::system(), &broker.address, options)
+        .await
+        .unwrap();
     let denial = |principal, topic| Acl {
         allows: false,
         ..Acl::allowing(principal, Action::Read, Resource::topic(topic))
@@ -90,17 +101,30 @@ async fn a_stored_entry_that_does_not_work_is_marked_and_can_be_removed() {
     let admin = Admin::new(&cluster);
     admin.add_acls(&stored).await.unwrap();
     let star = QuotaEntity::from_parts([("user", Some("*"))]).unwrap();
-    admin.set_quotas(&star, &[(QuotaKind::Produce, Some(1000.0))]).await.unwrap();
+    admin
+        .set_quotas(&star, &[(QuotaKind::Produce, Some(1000.0))])
+        .await
+        .unwrap();
 
     broker.out(&words("acl allow kim --read --topic *"));
-    assert_eq!(broker.run(&words("acl test kim read secrets")).code, 0, "it was reinterpreted");
+    assert_eq!(
+        broker.run(&words("acl test kim read secrets")).code,
+        0,
+        "it was reinterpreted"
+    );
     broker.out(&words("acl deny kim --read --topic secret*"));
     assert_eq!(
         listed(&broker, "acl list", "name"),
-        ["*", "blank!", "group!", "lower!", "nested!", "secret*", "secret*!"]
+        [
+            "*", "blank!", "group!", "lower!", "nested!", "secret*", "secret*!"
+        ]
     );
 
-    for line in ["acl remove kim --ineffective", "acl remove Group:x", "acl remove user:kim"] {
+    for line in [
+        "acl remove kim --ineffective",
+        "acl remove Group:x",
+        "acl remove user:kim",
+    ] {
         broker.out(&words(line));
     }
     assert_eq!(listed(&broker, "acl list", "name"), ["*", "secret*"]);
@@ -152,14 +176,19 @@ fn the_test_of_a_permission_answers_as_the_request_does() {
     for round in 0..12 {
         // The ACLs pile up for three rounds.
         if round % 3 == 0 {
-            broker.run(&words("acl remove * --all --cluster --topic * --topic t --topic mqtt"));
+            broker.run(&words(
+                "acl remove * --all --cluster --topic * --topic t --topic mqtt",
+            ));
             broker.run(&words(
                 "acl remove * --all --topic __* --schema t-* --mqtt a/# --subject a.>",
             ));
         }
         for effect in ["allow", pick(&["allow", "deny"])] {
             let action = pick(&["--read", "--write", "--read --write"]);
-            broker.out(&words(&format!("acl {effect} * {action} {}", pick(&RESOURCES))));
+            broker.out(&words(&format!(
+                "acl {effect} * {action} {}",
+                pick(&RESOURCES)
+            )));
         }
 
         for (question, command) in REQUESTS {
@@ -167,9 +196,17 @@ fn the_test_of_a_permission_answers_as_the_request_does() {
             let request = broker.run_with(&words(command), SCHEMA);
             let is_allowed = request.code != DENIED;
             let acls = || broker.out(&words("acl list"));
-            assert_eq!(test.code == 0, is_allowed, "{question}: {test:?} {request:?}\n{}", acls());
+            assert_eq!(
+                test.code == 0,
+                is_allowed,
+                "{question}: {test:?} {request:?}\n{}",
+                acls()
+            );
             answers[usize::from(is_allowed)] += 1;
         }
     }
-    assert!(answers.iter().all(|count| *count > 15), "the cases are one-sided: {answers:?}");
+    assert!(
+        answers.iter().all(|count| *count > 15),
+        "the cases are one-sided: {answers:?}"
+    );
 }

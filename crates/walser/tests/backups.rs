@@ -24,10 +24,14 @@ impl Site {
     fn with_settings(settings: &[&str], topics: &[&str]) -> Site {
         let sandbox = Sandbox::new("backups");
         let settings = [&["--set=offsets.topic.num.partitions=1"], settings].concat();
-        let site = Site { broker: sandbox.start(&settings), sandbox };
+        let site = Site {
+            broker: sandbox.start(&settings),
+            sandbox,
+        };
         for topic in topics {
             site.out(&format!("topic create {topic} --partitions 1"));
-            site.broker.out_with(&["topic", "produce", topic, "-k", ":"], "a:a\nb:b\nc:c\n");
+            site.broker
+                .out_with(&["topic", "produce", topic, "-k", ":"], "a:a\nb:b\nc:c\n");
         }
         site
     }
@@ -44,7 +48,8 @@ impl Site {
     }
 
     fn run(&self, line: &str) -> Refusal {
-        self.broker.run(&Vec::from_iter(self.words(line).iter().map(String::as_str)))
+        self.broker
+            .run(&Vec::from_iter(self.words(line).iter().map(String::as_str)))
     }
 
     #[track_caller]
@@ -57,7 +62,10 @@ impl Site {
     #[track_caller]
     fn warns(&self, line: &str, words: &str) {
         let done = self.run(line);
-        assert!(done.code == 0 && done.err.contains(words), "{line}: {done:?}");
+        assert!(
+            done.code == 0 && done.err.contains(words),
+            "{line}: {done:?}"
+        );
     }
 
     #[track_caller]
@@ -68,7 +76,10 @@ impl Site {
     #[track_caller]
     fn refuses(&self, line: &str, words: &str) {
         let done = self.run(line);
-        assert!(done.code != 0 && done.err.contains(words), "{line}: {done:?}");
+        assert!(
+            done.code != 0 && done.err.contains(words),
+            "{line}: {done:?}"
+        );
     }
 
     /// The objects with records.
@@ -93,7 +104,12 @@ fn files(dir: &Path) -> Vec<PathBuf> {
         true => files(&dir.join(entry.name)),
         false => vec![dir.join(entry.name)],
     };
-    disk().read_dir(dir).unwrap().into_iter().flat_map(inside).collect()
+    disk()
+        .read_dir(dir)
+        .unwrap()
+        .into_iter()
+        .flat_map(inside)
+        .collect()
 }
 
 #[test]
@@ -101,20 +117,27 @@ fn a_deleted_topic_returns_with_the_position_of_its_group() {
     let site = Site::with_topics(&["orders"]);
     site.out("group seek readers orders --to 2");
     site.out("backup create URL");
-    site.refuses("backup restore URL --topics orders", "the topic orders exists");
+    site.refuses(
+        "backup restore URL --topics orders",
+        "the topic orders exists",
+    );
 
     site.out("topic delete orders --yes");
     site.out("backup restore URL --topics orders");
     site.broker.out_with(&["topic", "produce", "orders"], "d\n");
     assert_eq!(site.out("topic consume orders --format %o%v"), "0a1b2c3d");
-    assert_eq!(site.out("topic consume orders --group readers --max 2"), "c\nd\n");
+    assert_eq!(
+        site.out("topic consume orders --group readers --max 2"),
+        "c\nd\n"
+    );
 }
 
 #[test]
 fn a_damaged_object_holds_up_only_its_topic() {
     let site = Site::with_topics(&["orders", "debug"]);
     site.out("backup create URL");
-    site.broker.out_with(&["topic", "produce", "debug"], "noise\n");
+    site.broker
+        .out_with(&["topic", "produce", "debug"], "noise\n");
     site.out("backup create URL");
     site.damage("noise");
     site.out("topic delete orders debug --yes");
@@ -123,7 +146,10 @@ fn a_damaged_object_holds_up_only_its_topic() {
     site.broker.out_with(&["topic", "produce", "orders"], "d\n");
     assert_eq!(site.out("topic consume orders"), "a\nb\nc\nd\n");
 
-    site.refuses("backup restore URL --topics debug --incomplete", "lacks the offsets 3 to 3");
+    site.refuses(
+        "backup restore URL --topics debug --incomplete",
+        "lacks the offsets 3 to 3",
+    );
     assert_eq!(site.out("topic consume debug"), "a\nb\nc\n");
 }
 
@@ -132,7 +158,8 @@ fn later_backups_replace_a_damaged_object() {
     let site = Site::with_topics(&["orders", "prices"]);
     site.out("config set --topic prices cleanup.policy=compact");
     for topic in ["orders", "prices"] {
-        site.broker.out_with(&["topic", "produce", topic, "-k", ":"], "key:noise\n");
+        site.broker
+            .out_with(&["topic", "produce", topic, "-k", ":"], "key:noise\n");
     }
     let first = site.json("backup create URL");
     site.damage("noise");
@@ -142,7 +169,10 @@ fn later_backups_replace_a_damaged_object() {
         site.out("backup create URL");
     }
     site.out("backup verify URL");
-    site.out(&format!("backup verify URL --id {}", first["id"].as_str().unwrap()));
+    site.out(&format!(
+        "backup verify URL --id {}",
+        first["id"].as_str().unwrap()
+    ));
 }
 
 #[test]
@@ -152,9 +182,15 @@ fn no_topic_opens_without_its_positions_unless_a_person_says_so() {
     site.out("backup create URL");
     site.damage("readers");
 
-    site.refuses("backup restore URL --topics orders --as again", "--incomplete restores without");
+    site.refuses(
+        "backup restore URL --topics orders --as again",
+        "--incomplete restores without",
+    );
     site.refuses("topic describe again", "again");
-    site.refuses("backup restore URL --topics orders --as again --incomplete", "is incomplete");
+    site.refuses(
+        "backup restore URL --topics orders --as again --incomplete",
+        "is incomplete",
+    );
     assert_eq!(site.out("topic consume again"), "a\nb\nc\n");
 }
 
@@ -163,17 +199,25 @@ fn a_backup_of_some_topics_is_not_taken_for_one_of_all() {
     let Site { broker, sandbox } = Site::with_topics(&["orders-eu", "orders-us"]);
     // The log of the other topic is not open after a restart.
     broker.stop();
-    let site = Site { broker: sandbox.start(&[]), sandbox };
+    let site = Site {
+        broker: sandbox.start(&[]),
+        sandbox,
+    };
     let made = site.json("backup create URL --topics orders-eu");
 
     site.refuses("backup restore URL --data-dir NEW", "choose one with --id");
     let id = made["id"].as_str().unwrap();
-    let plan = site.json(&format!("backup restore URL --data-dir NEW --dry-run --id {id}"));
+    let plan = site.json(&format!(
+        "backup restore URL --data-dir NEW --dry-run --id {id}"
+    ));
     let left_out = &plan["partitions"][1];
     assert_eq!([&left_out["start"], &left_out["end"]], [3, 3], "{plan}");
 
     site.out("topic delete orders-eu orders-us --yes");
-    site.refuses("backup restore URL --topics orders*", "left out the records of orders-us");
+    site.refuses(
+        "backup restore URL --topics orders*",
+        "left out the records of orders-us",
+    );
 
     site.out("backup create URL --exclude *");
     site.refuses("backup restore URL --data-dir NEW", "choose one with --id");
@@ -191,7 +235,10 @@ fn compaction_waits_for_a_restored_group_that_is_behind() {
         site.json("backup restore URL --topics prices --as again")["lifted"]["again"],
         lifted
     );
-    assert!(site.out("topic describe again").contains(&i64::MAX.to_string()));
+    assert!(
+        site.out("topic describe again")
+            .contains(&i64::MAX.to_string())
+    );
 }
 
 #[test]
@@ -221,7 +268,9 @@ fn a_restore_prefers_the_backups_of_its_own_cluster() {
     let site = Site::with_topics(&["orders"]);
     site.out("backup create URL");
     let trial = Site::with_topics(&["orders"]);
-    trial.broker.out_with(&["topic", "produce", "orders"], "trial\n");
+    trial
+        .broker
+        .out_with(&["topic", "produce", "orders"], "trial\n");
     trial.out(&site.words("backup create URL").join(" "));
 
     site.out("backup restore URL --topics orders --as again");
@@ -232,12 +281,19 @@ fn a_restore_prefers_the_backups_of_its_own_cluster() {
 fn the_messages_of_a_queue_return_through_a_copy() {
     let site = Site::with_topics(&[]);
     site.out("amqp queue declare billing");
-    site.broker.out_with(&["topic", "produce", "billing"], "a\nb\n");
+    site.broker
+        .out_with(&["topic", "produce", "billing"], "a\nb\n");
     site.out("backup create URL");
     site.out("amqp queue delete billing --yes");
 
-    site.refuses("backup restore URL --topics billing", "belonged to an AMQP queue");
-    site.refuses("backup restore URL --topics billing --as billing", "belonged to an AMQP queue");
+    site.refuses(
+        "backup restore URL --topics billing",
+        "belonged to an AMQP queue",
+    );
+    site.refuses(
+        "backup restore URL --topics billing --as billing",
+        "belonged to an AMQP queue",
+    );
     site.out("backup restore URL --topics billing --as again");
     site.out("amqp queue declare billing");
     site.out("topic copy again billing");
@@ -254,16 +310,34 @@ fn a_mistyped_name_or_time_is_named() {
         finished(command, "")
     };
     let missing = list();
-    assert!(missing.code == 0 && missing.err.contains("does not exist"), "{missing:?}");
+    assert!(
+        missing.code == 0 && missing.err.contains("does not exist"),
+        "{missing:?}"
+    );
 
-    site.warns("backup create URL --exclude ordrs", "no topic matches 'ordrs'");
+    site.warns(
+        "backup create URL --exclude ordrs",
+        "no topic matches 'ordrs'",
+    );
     assert_eq!(list().err, "");
-    site.refuses("backup restore URL --topics orders,ordrs", "no topic matches 'ordrs'");
-    site.refuses("backup restore URL --topics orders --as __consumer_offsets", "internal");
+    site.refuses(
+        "backup restore URL --topics orders,ordrs",
+        "no topic matches 'ordrs'",
+    );
+    site.refuses(
+        "backup restore URL --topics orders --as __consumer_offsets",
+        "internal",
+    );
 
     let until = "backup restore URL --topics orders --as again --dry-run --until";
-    site.warns(&format!("{until} 2020-01-01T00:00:00Z"), "restores no record");
-    site.warns(&format!("{until} 2999-01-01T00:00:00Z"), "ends before that time");
+    site.warns(
+        &format!("{until} 2020-01-01T00:00:00Z"),
+        "restores no record",
+    );
+    site.warns(
+        &format!("{until} 2999-01-01T00:00:00Z"),
+        "ends before that time",
+    );
 }
 
 #[test]

@@ -49,17 +49,25 @@ impl Three {
         nodes[0].out(&["topic", "create", "t", "--partitions", "1"]);
 
         let bootstrap = nodes.each_ref().map(|node| node.address.as_str()).join(",");
-        let cluster =
-            Cluster::connect(&env::Env::system(), &bootstrap, options).await.expect("a connection");
+        let cluster = Cluster::connect(&env::Env::system(), &bootstrap, options)
+            .await
+            .expect("a connection");
         let admin = Admin::new(&cluster);
-        let three = Three { nodes, cluster, admin, homes };
+        let three = Three {
+            nodes,
+            cluster,
+            admin,
+            homes,
+        };
         three.commit(5).await.expect("the commit is stored");
         three
     }
 
     async fn commit(&self, offset: i64) -> Result<(), ClientError> {
         let place = TopicPartition::new("t", 0);
-        self.admin.set_group_offsets(GROUP, &[(place, Offset(offset))]).await
+        self.admin
+            .set_group_offsets(GROUP, &[(place, Offset(offset))])
+            .await
     }
 
     /// The group's coordinator and the other nodes. Waits until all of them have the group's offsets.
@@ -67,7 +75,11 @@ impl Three {
         let address = in_sync_coordinator(&self.admin, &self.cluster).await;
         let (own, others): (Vec<&Broker>, Vec<&Broker>) =
             self.nodes.iter().partition(|node| node.address == address);
-        assert_eq!((own.len(), others.len()), (1, 2), "{address} is not one of the three");
+        assert_eq!(
+            (own.len(), others.len()),
+            (1, 2),
+            "{address} is not one of the three"
+        );
         (own[0], others)
     }
 }
@@ -84,7 +96,11 @@ async fn a_node_that_lost_the_others_does_not_answer_for_groups() {
     sleep(CUT_OFF_AFTER).await;
     let answer = timeout(Duration::from_secs(2), committed(admin)).await;
     others.iter().for_each(|node| node.send(Signal::CONT));
-    assert_eq!(answer.flatten(), None, "others could have committed newer offsets by then");
+    assert_eq!(
+        answer.flatten(),
+        None,
+        "others could have committed newer offsets by then"
+    );
 
     let back = timeout(START_WAIT, committed(admin)).await;
     assert_eq!(back, Some(Some(5)), "the group is served again");
@@ -92,13 +108,19 @@ async fn a_node_that_lost_the_others_does_not_answer_for_groups() {
 
 #[tokio::test]
 async fn a_commit_that_too_few_nodes_store_is_refused_in_time() {
-    let options =
-        ClientOptions { request_timeout: Duration::from_secs(3), ..ClientOptions::named("test") };
+    let options = ClientOptions {
+        request_timeout: Duration::from_secs(3),
+        ..ClientOptions::named("test")
+    };
     let three = Three::start(options).await;
     let (_, others) = three.coordinator_and_others().await;
     let demand = ("min.insync.replicas", ConfigChange::Set("3".to_owned()));
     let offsets = ConfigResource::topic("__consumer_offsets");
-    three.admin.alter_configs(&offsets, &[demand]).await.unwrap();
+    three
+        .admin
+        .alter_configs(&offsets, &[demand])
+        .await
+        .unwrap();
 
     // The node still counts as in sync when the commit arrives, and never stores it.
     others[0].send(Signal::STOP);
@@ -108,9 +130,11 @@ async fn a_commit_that_too_few_nodes_store_is_refused_in_time() {
         matches!(refused, Err(ClientError::Broker { code, .. }) if code == ErrorCode::CoordinatorNotAvailable),
         "{refused:?}"
     );
-    timeout(START_WAIT, async { while three.commit(7).await.is_err() {} })
-        .await
-        .expect("commits work again");
+    timeout(START_WAIT, async {
+        while three.commit(7).await.is_err() {}
+    })
+    .await
+    .expect("commits work again");
 }
 
 #[tokio::test]
@@ -119,7 +143,9 @@ async fn a_node_whose_disk_fails_leaves_its_partitions_to_the_others() {
     // With this signal ignored, a limit on the size of files makes every write fail.
     let start = homes[0].start_command(&[]);
     let mut shell = Command::new("sh");
-    shell.args(["-c", "trap '' XFSZ; exec \"$@\"", "sh"]).stderr(Stdio::null());
+    shell
+        .args(["-c", "trap '' XFSZ; exec \"$@\"", "sh"])
+        .stderr(Stdio::null());
     shell.arg(start.get_program()).args(start.get_args());
     let failing = Broker::spawn_as_is(shell);
     let others = [1, 2].map(|home| homes[home].start(&["--join", &failing.address]));
@@ -137,11 +163,26 @@ async fn a_node_whose_disk_fails_leaves_its_partitions_to_the_others() {
     write("before\n");
 
     let pid = Pid::from_raw(failing.pid().try_into().unwrap());
-    prlimit(pid, Resource::Fsize, Rlimit { current: Some(0), maximum: None }).unwrap();
+    prlimit(
+        pid,
+        Resource::Fsize,
+        Rlimit {
+            current: Some(0),
+            maximum: None,
+        },
+    )
+    .unwrap();
     write("after\n");
     assert_eq!(failing.ended(), Some(7));
     let read = others[1].out(&["topic", "consume", "t", "--from", "start", "--max", "6"]);
-    assert_eq!((read.matches("before").count(), read.matches("after").count()), (3, 3), "{read}");
+    assert_eq!(
+        (
+            read.matches("before").count(),
+            read.matches("after").count()
+        ),
+        (3, 3),
+        "{read}"
+    );
     let status = others[1].json(&["cluster", "status"]);
     assert_eq!(status["nodes"][0]["state"], "down");
     assert_eq!(status["nodes"][1]["version"], env!("CARGO_PKG_VERSION"));
@@ -151,8 +192,18 @@ async fn a_node_whose_disk_fails_leaves_its_partitions_to_the_others() {
 async fn a_delayed_record_that_is_damaged_in_its_first_second_is_repaired_and_delivered() {
     let three = Three::start(ClientOptions::named("test")).await;
     let node = &three.nodes[0];
-    node.out(&["topic", "create", "d", "--partitions", "1", "--config", "delivery.delay=true"]);
-    let leader = three.cluster.topic_or_create("d").await.unwrap().partitions[0].leader.unwrap();
+    node.out(&[
+        "topic",
+        "create",
+        "d",
+        "--partitions",
+        "1",
+        "--config",
+        "delivery.delay=true",
+    ]);
+    let leader = three.cluster.topic_or_create("d").await.unwrap().partitions[0]
+        .leader
+        .unwrap();
     let segment =
         three.homes[usize::try_from(leader).unwrap() - 1].path("data/d-0/00000000000000000000.log");
 
@@ -164,10 +215,13 @@ async fn a_delayed_record_that_is_damaged_in_its_first_second_is_repaired_and_de
 
     let delayed = r#"{"value": "later", "headers": {"walser-deliver-after": "500"}}"#;
     node.out_with(&["topic", "produce", "d", "--json"], delayed);
-    file.write_all_at(&[IoSlice::new(b"!")], in_next_record).unwrap();
+    file.write_all_at(&[IoSlice::new(b"!")], in_next_record)
+        .unwrap();
 
     sleep(Duration::from_secs(2)).await;
-    let read = node.out(&["topic", "consume", "d", "--from", "start", "--follow", "--max", "2"]);
+    let read = node.out(&[
+        "topic", "consume", "d", "--from", "start", "--follow", "--max", "2",
+    ]);
     assert_eq!(read, "first\nlater\n");
 }
 
@@ -181,15 +235,23 @@ async fn in_sync_coordinator(admin: &Admin, cluster: &Cluster) -> String {
     let found = timeout(START_WAIT, async {
         loop {
             let topics = admin.list_topics().await.expect("topics can be listed");
-            let mut offsets = topics.iter().filter(|topic| &*topic.name == "__consumer_offsets");
-            let partition = offsets.next().map(|topic| &topic.partitions[GROUP_PARTITION]);
+            let mut offsets = topics
+                .iter()
+                .filter(|topic| &*topic.name == "__consumer_offsets");
+            let partition = offsets
+                .next()
+                .map(|topic| &topic.partitions[GROUP_PARTITION]);
             if let Some(partition) = partition.filter(|partition| partition.isr.len() == 3) {
                 let nodes = cluster.info().brokers;
-                let mut nodes = nodes.iter().filter(|node| Some(node.id) == partition.leader);
+                let mut nodes = nodes
+                    .iter()
+                    .filter(|node| Some(node.id) == partition.leader);
                 return nodes.next().expect("the leader is alive").address();
             }
             sleep(Duration::from_millis(50)).await;
         }
     });
-    found.await.expect("the group's offsets are replicated in time")
+    found
+        .await
+        .expect("the group's offsets are replicated in time")
 }

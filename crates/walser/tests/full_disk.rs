@@ -13,8 +13,10 @@ use crate::support::{Broker, Mounted, Sandbox, walser};
 const VALUE_BYTES: usize = 500_000;
 
 fn start(disks: &[&Mounted]) -> Broker {
-    let dirs: Vec<String> =
-        disks.iter().map(|disk| disk.0.join("data").display().to_string()).collect();
+    let dirs: Vec<String> = disks
+        .iter()
+        .map(|disk| disk.0.join("data").display().to_string())
+        .collect();
     let mut command = walser();
     command.args(["start", "--set", "listeners=PLAINTEXT://127.0.0.1:0"]);
     command.args(["--set", "group.initial.rebalance.delay.ms=0"]);
@@ -23,19 +25,29 @@ fn start(disks: &[&Mounted]) -> Broker {
 }
 
 fn count(broker: &Broker, topic: &str) -> usize {
-    broker.out(&["topic", "consume", topic, "-o", "json"]).lines().count()
+    broker
+        .out(&["topic", "consume", topic, "-o", "json"])
+        .lines()
+        .count()
 }
 
 /// What a producer that does not wait long is told.
 fn produce(broker: &Broker, topic: &str, value: &str) -> Result<(), ClientError> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
     runtime.block_on(async {
         let options = ClientOptions::default();
         let cluster = Cluster::connect(&Env::system(), &broker.address, options).await?;
-        let options =
-            ProducerOptions { delivery_timeout: Duration::from_secs(2), ..Default::default() };
+        let options = ProducerOptions {
+            delivery_timeout: Duration::from_secs(2),
+            ..Default::default()
+        };
         let producer = Producer::new(&cluster, options);
-        let sent = producer.send(NewRecord::new(topic, value.to_owned())).await?;
+        let sent = producer
+            .send(NewRecord::new(topic, value.to_owned()))
+            .await?;
         sent.wait().await.map(|_| ())
     })
 }
@@ -84,7 +96,10 @@ fn a_full_disk_loses_nothing_and_needs_no_restart() {
 
     let value = "x".repeat(VALUE_BYTES);
     let acknowledged = fill(&broker, "big");
-    assert!(acknowledged >= 20, "refused after {acknowledged} records of 500 KB");
+    assert!(
+        acknowledged >= 20,
+        "refused after {acknowledged} records of 500 KB"
+    );
 
     // Reads, commits and metadata changes still work.
     assert_eq!(count(&broker, "big"), acknowledged);
@@ -110,10 +125,15 @@ fn a_full_disk_loses_nothing_and_needs_no_restart() {
 /// Fills the disk to the last byte, like another program would.
 fn take_all(disk: &Mounted) -> PathBuf {
     let path = disk.0.join("foreign");
-    let file = crate::support::disk().open(&path, env::disk::OpenMode::Create).unwrap();
+    let file = crate::support::disk()
+        .open(&path, env::disk::OpenMode::Create)
+        .unwrap();
     for size in [1 << 20, 4096, 1] {
         let bytes = vec![1; size];
-        while file.write_all_at(&[std::io::IoSlice::new(&bytes)], file.len().unwrap()).is_ok() {}
+        while file
+            .write_all_at(&[std::io::IoSlice::new(&bytes)], file.len().unwrap())
+            .is_ok()
+        {}
     }
     path
 }
@@ -180,7 +200,9 @@ fn a_full_disk_does_not_affect_the_other_disk() {
     let roomy = roomy[0];
     // Another program uses part of the disk.
     let filler = second.0.join("filler");
-    crate::support::disk().replace(&filler, &vec![1; 16 << 20]).unwrap();
+    crate::support::disk()
+        .replace(&filler, &vec![1; 16 << 20])
+        .unwrap();
 
     let value = "x".repeat(VALUE_BYTES);
     let acknowledged = 1 + fill(&broker, full);
@@ -198,17 +220,26 @@ fn a_full_disk_does_not_affect_the_other_disk() {
     });
     assert_eq!(full_ones.count(), 0);
     assert!(refused(produce(&broker, full, &value)));
-    assert_eq!((count(&broker, full), count(&broker, roomy)), (acknowledged, 1 + others));
+    assert_eq!(
+        (count(&broker, full), count(&broker, roomy)),
+        (acknowledged, 1 + others)
+    );
 
     broker.kill();
     let broker = start(&all);
-    assert_eq!((count(&broker, full), count(&broker, roomy)), (acknowledged, 1 + others));
+    assert_eq!(
+        (count(&broker, full), count(&broker, roomy)),
+        (acknowledged, 1 + others)
+    );
     assert!(refused(produce(&broker, full, &value)));
     produce(&broker, roomy, &value).unwrap();
 
     // Once there is room, no restart is needed.
     crate::support::disk().remove_file(&filler).unwrap();
     wait_until_taken(&broker, full, &value);
-    assert_eq!((count(&broker, full), count(&broker, roomy)), (acknowledged + 1, 2 + others));
+    assert_eq!(
+        (count(&broker, full), count(&broker, roomy)),
+        (acknowledged + 1, 2 + others)
+    );
     assert_eq!(broker.stop(), Some(0));
 }

@@ -14,8 +14,14 @@ fn a_deleted_group_takes_its_retries_and_settings_with_it() {
     let broker = sandbox.start(&["--set=offsets.topic.num.partitions=1"]);
     out(&broker, "topic create orders --partitions 1");
     for group in ["used", "kept", "interrupted"] {
-        out(&broker, &format!("topic create walser-retry.{group} --partitions 1"));
-        out(&broker, &format!("config set --group {group} share.record.lock.duration.ms=17777"));
+        out(
+            &broker,
+            &format!("topic create walser-retry.{group} --partitions 1"),
+        );
+        out(
+            &broker,
+            &format!("config set --group {group} share.record.lock.duration.ms=17777"),
+        );
     }
     out(&broker, "group seek used orders --to start");
 
@@ -24,12 +30,27 @@ fn a_deleted_group_takes_its_retries_and_settings_with_it() {
         let has_retries = out(&broker, "topic list").contains(&format!("walser-retry.{group}"));
         let preview = "share.record.lock.duration.ms=20000 --dry-run";
         let settings = out(&broker, &format!("config set --group {group} {preview}"));
-        assert_eq!((has_retries, settings.contains("17777")), (remains, remains), "{group}");
+        assert_eq!(
+            (has_retries, settings.contains("17777")),
+            (remains, remains),
+            "{group}"
+        );
     }
-    assert_ne!(broker.run(&["group", "delete", "used"]).code, 0, "nothing of it is left");
+    assert_ne!(
+        broker.run(&["group", "delete", "used"]).code,
+        0,
+        "nothing of it is left"
+    );
 
-    out(&broker, "config set --group future share.record.lock.duration.ms=17777");
-    assert_ne!(broker.run(&["group", "delete", "future"]).code, 0, "it does not exist yet");
+    out(
+        &broker,
+        "config set --group future share.record.lock.duration.ms=17777",
+    );
+    assert_ne!(
+        broker.run(&["group", "delete", "future"]).code,
+        0,
+        "it does not exist yet"
+    );
     let preview = "config set --group future share.record.lock.duration.ms=20000 --dry-run";
     assert!(out(&broker, preview).contains("17777"));
 }
@@ -56,10 +77,17 @@ fn equal_messages_in_a_recreated_topic_get_different_ids() {
         broker.out_with(&["topic", "produce", "payments"], "current\n");
         let records = out(&broker, "topic consume payments -o json");
         let current = records.lines().last().unwrap();
-        assert!(!current.contains("walser-reused"), "a current record is changed: {current}");
+        assert!(
+            !current.contains("walser-reused"),
+            "a current record is changed: {current}"
+        );
         out(&broker, "topic delete payments --yes");
         broker.stop();
         broker = sandbox.start(&[]);
     }
-    assert!(!seen[0].to_string().contains("walser-reused"), "a new topic changes {}", seen[0]);
+    assert!(
+        !seen[0].to_string().contains("walser-reused"),
+        "a new topic changes {}",
+        seen[0]
+    );
 }

@@ -11,7 +11,12 @@ use crate::support::{Refusal, Sandbox, disk, finished, walser};
 
 fn import(from: &Path, data: &Path) -> Refusal {
     let mut command = walser();
-    command.arg("import").arg("--from").arg(from).arg("--data-dir").arg(data);
+    command
+        .arg("import")
+        .arg("--from")
+        .arg(from)
+        .arg("--data-dir")
+        .arg(data);
     finished(command, "")
 }
 
@@ -31,7 +36,10 @@ fn only_a_cleanly_closed_kafka_directory_is_imported() {
         assert!(done.err.contains(part), "no '{part}' in {done:?}");
         assert!(!disk().exists(&data), "a data directory was created");
         let unfinished = sandbox.path("data.importing");
-        assert!(!disk().exists(&unfinished), "files of the import were left behind");
+        assert!(
+            !disk().exists(&unfinished),
+            "files of the import were left behind"
+        );
     };
 
     refused("it is not a directory of a Kafka broker", 5);
@@ -42,9 +50,17 @@ fn only_a_cleanly_closed_kafka_directory_is_imported() {
     refused("none of the directories holds __cluster_metadata-0", 5);
     put(&kafka.join("__cluster_metadata-0"), "quorum-state", "");
     refused("holds no metadata log", 5);
-    put(&kafka.join("__cluster_metadata-0"), "00000000000000000007.log", "");
+    put(
+        &kafka.join("__cluster_metadata-0"),
+        "00000000000000000007.log",
+        "",
+    );
     refused("records between them are missing", 1);
-    put(&kafka, "meta.properties", &format!("{meta}walser.version=1\n"));
+    put(
+        &kafka,
+        "meta.properties",
+        &format!("{meta}walser.version=1\n"),
+    );
     refused("is already a data directory of walser", 2);
 }
 
@@ -55,7 +71,10 @@ fn import_overwrites_nothing() {
     let data = sandbox.path("data");
     put(&data.with_file_name("data.importing"), "something", "");
     let done = import(&kafka, &data);
-    assert!(done.err.contains("an interrupted import; delete it"), "{done:?}");
+    assert!(
+        done.err.contains("an interrupted import; delete it"),
+        "{done:?}"
+    );
     put(&data, "something", "");
     let done = import(&kafka, &data);
     assert_eq!(done.code, 2, "{done:?}");
@@ -69,10 +88,16 @@ fn metadata(kind: u8, version: u8, fields: &[&[u8]]) -> Vec<u8> {
 
 /// A batch whose first record has the offset `at`.
 fn batch(at: i64, epoch: i32, values: &[&[u8]]) -> Vec<u8> {
-    let mut batch =
-        BatchBuilder::new(Codec::None).base_offset(Offset(at)).leader_epoch(LeaderEpoch(epoch));
+    let mut batch = BatchBuilder::new(Codec::None)
+        .base_offset(Offset(at))
+        .leader_epoch(LeaderEpoch(epoch));
     for value in values {
-        batch.push(Timestamp(1_700_000_000_000 + at), Some(b"key"), Some(value), &[]);
+        batch.push(
+            Timestamp(1_700_000_000_000 + at),
+            Some(b"key"),
+            Some(value),
+            &[],
+        );
     }
     batch.build().unwrap().to_vec()
 }
@@ -80,7 +105,11 @@ fn batch(at: i64, epoch: i32, values: &[&[u8]]) -> Vec<u8> {
 /// Writes the log directory of a Kafka broker after a clean shutdown. It has one topic with one
 /// partition, whose segments are given by base offset and content.
 fn kafka_directory(dir: &Path, topic: &str, epochs: &str, segments: &[(i64, Vec<u8>)]) {
-    put(dir, "meta.properties", "version=1\ncluster.id=qWeRtYuIoPaSdFgHjKlZxC\nnode.id=1\n");
+    put(
+        dir,
+        "meta.properties",
+        "version=1\ncluster.id=qWeRtYuIoPaSdFgHjKlZxC\nnode.id=1\n",
+    );
     put(dir, ".kafka_cleanshutdown", "{}");
     let id = [7; 16];
     let name_len = [u8::try_from(topic.len()).unwrap() + 1];
@@ -88,13 +117,26 @@ fn kafka_directory(dir: &Path, topic: &str, epochs: &str, segments: &[(i64, Vec<
     let leader = 1_i32.to_be_bytes();
     let epoch = 3_i32.to_be_bytes();
     let topic_record = metadata(2, 0, &[&name_len, topic.as_bytes(), &id, &[0]]);
-    let fields: [&[u8]; 11] =
-        [&[0; 4], &id, &one, &one, &[1], &[1], &leader, &epoch, &epoch, &[2], &[0; 17]];
+    let fields: [&[u8]; 11] = [
+        &[0; 4],
+        &id,
+        &one,
+        &one,
+        &[1],
+        &[1],
+        &leader,
+        &epoch,
+        &epoch,
+        &[2],
+        &[0; 17],
+    ];
     let partition_record = metadata(3, 1, &fields);
     let log = batch(0, 1, &[&topic_record, &partition_record]);
     let write = |dir: &Path, base: i64, bytes: &[u8]| {
         disk().create_dir_all(dir).unwrap();
-        disk().replace(&dir.join(format!("{base:020}.log")), bytes).unwrap();
+        disk()
+            .replace(&dir.join(format!("{base:020}.log")), bytes)
+            .unwrap();
     };
     write(&dir.join("__cluster_metadata-0"), 0, &log);
 
@@ -103,7 +145,11 @@ fn kafka_directory(dir: &Path, topic: &str, epochs: &str, segments: &[(i64, Vec<
         write(&partition, *base, bytes);
     }
 
-    put(&partition, "partition.metadata", "version: 0\ntopic_id: BwcHBwcHBwcHBwcHBwcHBw");
+    put(
+        &partition,
+        "partition.metadata",
+        "version: 0\ntopic_id: BwcHBwcHBwcHBwcHBwcHBw",
+    );
     put(&partition, "leader-epoch-checkpoint", epochs);
 }
 
@@ -116,7 +162,12 @@ fn imported(name: &str, epochs: &str, segments: &[(i64, Vec<u8>)]) -> (Vec<(i64,
 
     let mut dry = walser();
     let list = format!("{},{}", kafka.display(), kafka.display());
-    dry.arg("import").arg("--from").arg(list).arg("--data-dir").arg(&data).arg("--dry-run");
+    dry.arg("import")
+        .arg("--from")
+        .arg(list)
+        .arg("--data-dir")
+        .arg(&data)
+        .arg("--dry-run");
     let dry = finished(dry, "");
     let done = import(&kafka, &data);
     assert_eq!((dry.code, done.code), (0, 0), "{dry:?} {done:?}");
@@ -124,12 +175,18 @@ fn imported(name: &str, epochs: &str, segments: &[(i64, Vec<u8>)]) -> (Vec<(i64,
     let broker = sandbox.start(&["--set", "log.retention.ms=-1"]);
     let meta = disk().read(&data.join("meta.properties"), 1000).unwrap();
     let meta = String::from_utf8(meta).unwrap();
-    assert!(meta.contains("cluster.id=qWeRtYuIoPaSdFgHjKlZxC\n"), "{meta}");
+    assert!(
+        meta.contains("cluster.id=qWeRtYuIoPaSdFgHjKlZxC\n"),
+        "{meta}"
+    );
 
     let text = broker.out(&["topic", "consume", "t", "-o", "json"]);
     let record = |line: &str| {
         let record: serde_json::Value = serde_json::from_str(line).unwrap();
-        (record["offset"].as_i64().unwrap(), record["value"].as_str().unwrap().to_owned())
+        (
+            record["offset"].as_i64().unwrap(),
+            record["value"].as_str().unwrap().to_owned(),
+        )
     };
     let records = text.lines().map(record).collect();
     let described = &broker.json(&["topic", "describe", "t"])[0]["partitions"][0];
@@ -147,16 +204,30 @@ fn offsets_removed_by_compaction_or_retention_are_not_damage() {
     let compacted = [
         (0, [batch(2, 1, &[b"c"]), batch(5, 1, &[b"f"])].concat()),
         (9, Vec::new()),
-        (12, [batch(13, 2, &[b"n"]), batch(20, 2, &[b"u", b"v"])].concat()),
+        (
+            12,
+            [batch(13, 2, &[b"n"]), batch(20, 2, &[b"u", b"v"])].concat(),
+        ),
         (25, batch(25, 3, &[b"z"])),
     ];
     let epochs = "0\n3\n1 0\n2 10\n3 25\n";
-    let expected = [of(2, "c"), of(5, "f"), of(13, "n"), of(20, "u"), of(21, "v"), of(25, "z")];
+    let expected = [
+        of(2, "c"),
+        of(5, "f"),
+        of(13, "n"),
+        of(20, "u"),
+        of(21, "v"),
+        of(25, "z"),
+    ];
     let found = imported("compacted", epochs, &compacted);
     assert_eq!(found, (expected.to_vec(), 0));
 
     // Retention deleted the first segments, or all of them.
-    let found = imported("expired", "0\n1\n1 7\n", &[(7, batch(7, 1, &[b"h"])), (8, Vec::new())]);
+    let found = imported(
+        "expired",
+        "0\n1\n1 7\n",
+        &[(7, batch(7, 1, &[b"h"])), (8, Vec::new())],
+    );
     assert_eq!(found, (vec![of(7, "h")], 7));
     let found = imported("all-expired", "0\n1\n1 8\n", &[(8, Vec::new())]);
     assert_eq!(found, (vec![], 8));
@@ -176,26 +247,64 @@ fn aborted_transactions_stay_aborted() {
             .producer(id, epoch, 0)
             .transactional();
         record.push(now, None, Some(b"aborted"), &[]);
-        let abort = EndTxnMarker { committed: false, coordinator_epoch: 0 };
+        let abort = EndTxnMarker {
+            committed: false,
+            coordinator_epoch: 0,
+        };
         let marker = BatchBuilder::end_txn(abort, id, epoch, now).unwrap();
-        (at, [&record.build().unwrap()[..], &(at + 1).to_be_bytes(), &marker[8..]].concat())
+        (
+            at,
+            [
+                &record.build().unwrap()[..],
+                &(at + 1).to_be_bytes(),
+                &marker[8..],
+            ]
+            .concat(),
+        )
     };
 
     // One in a sealed segment, one in the active one. The snapshots spare a start from reading them.
-    kafka_directory(&kafka, "t", "0\n1\n1 0\n", &[transaction(0), transaction(2)]);
+    kafka_directory(
+        &kafka,
+        "t",
+        "0\n1\n1 0\n",
+        &[transaction(0), transaction(2)],
+    );
     for at in [0, 2] {
-        let entry =
-            [vec![0, 0], [id.0, at, at + 1, at + 2].map(i64::to_be_bytes).concat()].concat();
-        disk().replace(&kafka.join(format!("t-0/{at:020}.txnindex")), &entry).unwrap();
+        let entry = [
+            vec![0, 0],
+            [id.0, at, at + 1, at + 2].map(i64::to_be_bytes).concat(),
+        ]
+        .concat();
+        disk()
+            .replace(&kafka.join(format!("t-0/{at:020}.txnindex")), &entry)
+            .unwrap();
         let snapshot = log::ProducerStates::default().encode();
-        disk().replace(&kafka.join(format!("t-0/{:020}.snapshot", at + 2)), &snapshot).unwrap();
+        disk()
+            .replace(
+                &kafka.join(format!("t-0/{:020}.snapshot", at + 2)),
+                &snapshot,
+            )
+            .unwrap();
     }
 
     let done = import(&kafka, &data);
     assert_eq!(done.code, 0, "{done:?}");
     let dir = log::LogDir::open(&env::Env::system(), &data, 1).unwrap();
-    let log =
-        dir.open_log("t", 0, uuid::Uuid::from_bytes([7; 16]), log::LogConfig::default()).unwrap();
+    let log = dir
+        .open_log(
+            "t",
+            0,
+            uuid::Uuid::from_bytes([7; 16]),
+            log::LogConfig::default(),
+        )
+        .unwrap();
     let aborted = log.aborted_transactions(Offset(0), Offset(4)).unwrap();
-    assert_eq!(aborted.iter().map(|it| it.first_offset.0).collect::<Vec<_>>(), [0, 2]);
+    assert_eq!(
+        aborted
+            .iter()
+            .map(|it| it.first_offset.0)
+            .collect::<Vec<_>>(),
+        [0, 2]
+    );
 }

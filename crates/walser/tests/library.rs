@@ -15,10 +15,18 @@ async fn exchange(
     value: &'static str,
     count: usize,
 ) -> Result<Vec<String>, client::ClientError> {
-    let cluster =
-        Cluster::connect(&Env::system(), broker.bootstrap(), ClientOptions::named("test")).await?;
+    let cluster = Cluster::connect(
+        &Env::system(),
+        broker.bootstrap(),
+        ClientOptions::named("test"),
+    )
+    .await?;
     let producer = Producer::new(&cluster, ProducerOptions::default());
-    producer.send(NewRecord::new("t", value).to_partition(0)).await?.wait().await?;
+    producer
+        .send(NewRecord::new("t", value).to_partition(0))
+        .await?
+        .wait()
+        .await?;
 
     let mut consumer = Consumer::new(&cluster, ConsumerOptions::default());
     let mut values = Vec::new();
@@ -37,10 +45,17 @@ async fn exchange(
 
 #[tokio::test]
 async fn a_folder_keeps_its_records_and_has_one_broker() {
-    let folder = format!("{}/library-{}", env!("CARGO_TARGET_TMPDIR"), std::process::id());
+    let folder = format!(
+        "{}/library-{}",
+        env!("CARGO_TARGET_TMPDIR"),
+        std::process::id()
+    );
     let broker = Options::in_folder(&folder).start().unwrap();
     assert_eq!(exchange(&broker, "a", 1).await.unwrap(), ["a"]);
-    assert!(matches!(Options::in_folder(&folder).start(), Err(StartError::DataDir { .. })));
+    assert!(matches!(
+        Options::in_folder(&folder).start(),
+        Err(StartError::DataDir { .. })
+    ));
     drop(broker);
     let broker = Options::in_folder(&folder).start().unwrap();
     assert_eq!(exchange(&broker, "b", 2).await.unwrap(), ["a", "b"]);
@@ -66,9 +81,10 @@ async fn temporary_brokers_run_side_by_side_and_free_their_ports() {
 
 #[test]
 fn wrong_settings_fail_the_start() {
-    for (name, value, cause) in
-        [("num.partitions", "many", "num.partitions"), ("protocols", "smtp", "there are kafka")]
-    {
+    for (name, value, cause) in [
+        ("num.partitions", "many", "num.partitions"),
+        ("protocols", "smtp", "there are kafka"),
+    ] {
         let error = Options::temporary().set(name, value).start().unwrap_err();
         assert!(error.to_string().contains(cause), "{error}");
     }
@@ -83,7 +99,10 @@ async fn a_panic_in_a_part_ends_the_node_with_its_reason() {
         walser::serve::serve_on(env::sim::Sim::new(1).env(), config, std::future::pending());
     let running = Box::pin(starting).await.unwrap().unwrap();
 
-    running.gateway().internal_client().spawn(async { panic!("a broken driver") });
+    running
+        .gateway()
+        .internal_client()
+        .spawn(async { panic!("a broken driver") });
     let failure = env::clock::timeout(Duration::from_secs(30), running.wait_for_failure())
         .await
         .expect("the node runs on");

@@ -10,8 +10,10 @@ use crate::support::{Broker, Sandbox, disk, finished, walser};
 const TOPICS: [&str; 4] = ["t0", "t1", "t2", "t3"];
 
 fn command(sandbox: &Sandbox, dirs: &[&str]) -> std::process::Command {
-    let dirs: Vec<String> =
-        dirs.iter().map(|dir| sandbox.path(dir).display().to_string()).collect();
+    let dirs: Vec<String> = dirs
+        .iter()
+        .map(|dir| sandbox.path(dir).display().to_string())
+        .collect();
     let mut command = walser();
     command.args(["start", "--set", "listeners=PLAINTEXT://127.0.0.1:0"]);
     command.args(["--set", &format!("log.dirs={}", dirs.join(","))]);
@@ -19,7 +21,10 @@ fn command(sandbox: &Sandbox, dirs: &[&str]) -> std::process::Command {
 }
 
 fn count(broker: &Broker, topic: &str) -> usize {
-    broker.out(&["topic", "consume", topic, "-o", "json"]).lines().count()
+    broker
+        .out(&["topic", "consume", topic, "-o", "json"])
+        .lines()
+        .count()
 }
 
 fn has(dir: &Path, topic: &str) -> bool {
@@ -38,7 +43,11 @@ fn a_directory_that_is_unusable_is_offline_and_comes_back_whole() {
     }
     let (in_first, in_second): (Vec<&str>, Vec<&str>) =
         TOPICS.iter().partition(|topic| has(&first, topic));
-    assert_eq!((in_first.len(), in_second.len()), (2, 2), "{in_first:?} {in_second:?}");
+    assert_eq!(
+        (in_first.len(), in_second.len()),
+        (2, 2),
+        "{in_first:?} {in_second:?}"
+    );
     assert!(in_second.iter().all(|topic| has(&second, topic)));
     broker.kill();
 
@@ -56,12 +65,21 @@ fn a_directory_that_is_unusable_is_offline_and_comes_back_whole() {
     }
     // Offline partitions are reported, with the directory to look at.
     let described = &broker.json(&["topic", "describe", in_second[0]])[0];
-    assert_eq!(described["partitions"][0]["state"], "offline", "{described}");
-    assert!(described["partitions"][0]["leader"].is_null(), "{described}");
+    assert_eq!(
+        described["partitions"][0]["state"], "offline",
+        "{described}"
+    );
+    assert!(
+        described["partitions"][0]["leader"].is_null(),
+        "{described}"
+    );
     let reason = described["problems"][0]["reason"].as_str().unwrap();
     assert!(reason.contains(&second.display().to_string()), "{reason}");
     let described = broker.out(&["topic", "describe", in_second[0], in_first[0]]);
-    assert!(described.contains("offline") && described.contains("online"), "{described}");
+    assert!(
+        described.contains("offline") && described.contains("online"),
+        "{described}"
+    );
     assert!(described.contains(reason), "{described}");
     let described = &broker.json(&["topic", "describe", in_first[0]])[0];
     assert_eq!(described["partitions"][0]["state"], "online", "{described}");

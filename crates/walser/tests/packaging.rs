@@ -26,7 +26,9 @@ fn variables(text: &str, word: &str) -> BTreeMap<String, String> {
     let lines = values(text, word);
     let words = lines.iter().flat_map(|line| line.split_whitespace());
     let pairs = words.map(|word| word.split_once('=').expect("NAME=VALUE"));
-    pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+    pairs
+        .map(|(name, value)| (name.to_owned(), value.to_owned()))
+        .collect()
 }
 
 /// The configuration of a broker that has only these environment variables.
@@ -44,32 +46,61 @@ fn default_port() -> u16 {
 
 #[test]
 fn every_variable_is_a_setting_and_changes_its_default() {
-    let all = [variables(DOCKERFILE, "ENV "), variables(UNIT, "Environment=")];
-    for (variable, value) in all.iter().flatten().filter(|(name, _)| *name != "XDG_STATE_HOME") {
+    let all = [
+        variables(DOCKERFILE, "ENV "),
+        variables(UNIT, "Environment="),
+    ];
+    for (variable, value) in all
+        .iter()
+        .flatten()
+        .filter(|(name, _)| *name != "XDG_STATE_HOME")
+    {
         let own = variable.replace("KAFKA_", "WALSER_");
-        let key = BROKER_KEYS.iter().find(|key| key.environment_variable().as_ref() == Some(&own));
+        let key = BROKER_KEYS
+            .iter()
+            .find(|key| key.environment_variable().as_ref() == Some(&own));
         let key = key.unwrap_or_else(|| panic!("{variable}={value} sets nothing"));
-        assert_ne!(key.default, Some(value.as_str()), "{variable} is the default anyway");
+        assert_ne!(
+            key.default,
+            Some(value.as_str()),
+            "{variable} is the default anyway"
+        );
     }
 }
 
 #[test]
 fn the_dockerfile_agrees_with_its_settings() {
     let config = configuration(&variables(DOCKERFILE, "ENV "));
-    assert_eq!(only(DOCKERFILE, "VOLUME"), config.log_dirs[0].to_str().expect("text"));
+    assert_eq!(
+        only(DOCKERFILE, "VOLUME"),
+        config.log_dirs[0].to_str().expect("text")
+    );
     let port: u16 = only(DOCKERFILE, "EXPOSE").parse().expect("a port");
     assert_eq!(port, default_port());
     assert_eq!(config.listeners[0].port, port);
-    assert!(config.listeners[0].is_wildcard(), "a published port would not reach the broker");
+    assert!(
+        config.listeners[0].is_wildcard(),
+        "a published port would not reach the broker"
+    );
     assert_eq!(config.advertised_listeners[0].port, port);
-    assert!(!config.advertised_listeners[0].is_wildcard(), "clients cannot connect to that");
+    assert!(
+        !config.advertised_listeners[0].is_wildcard(),
+        "clients cannot connect to that"
+    );
 
     let user = only(DOCKERFILE, "USER");
     let (uid, gid) = user.split_once(':').expect("uid and gid");
-    assert!(uid.parse::<u32>().expect("a number: the image has no names") > 0);
+    assert!(
+        uid.parse::<u32>()
+            .expect("a number: the image has no names")
+            > 0
+    );
     assert!(gid.parse::<u32>().expect("a number") > 0);
     let copy = only(DOCKERFILE, "COPY");
-    assert!(copy.starts_with(&format!("--chown={user} ")), "{copy}: wrong owner");
+    assert!(
+        copy.starts_with(&format!("--chown={user} ")),
+        "{copy}: wrong owner"
+    );
     assert_eq!(only(DOCKERFILE, "FROM"), "scratch");
     assert_eq!(only(DOCKERFILE, "CMD"), "[\"start\"]");
 }
@@ -84,7 +115,10 @@ fn the_unit_agrees_with_its_settings() {
     assert_eq!(config.log_dirs[0].to_str(), Some(dir.as_str()));
     assert_eq!(only(UNIT, "WorkingDirectory="), dir);
     assert_eq!(config.listeners[0].port, default_port());
-    assert!(config.listeners[0].is_loopback(), "only the administrator may open other addresses");
+    assert!(
+        config.listeners[0].is_loopback(),
+        "only the administrator may open other addresses"
+    );
     assert_eq!(only(UNIT, "ExecStart="), "/usr/local/bin/walser start");
     assert_eq!(only(UNIT, "DynamicUser="), "yes");
     // Exit codes for configuration errors and an unusable data directory. Restarting does not help.

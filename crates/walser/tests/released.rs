@@ -109,18 +109,29 @@ async fn a_backup_of_b71702a() {
 async fn opens(commit: &str, name: &str) {
     let expected = archive::text(commit, "contents");
     let sandbox = Sandbox::new(name);
-    archive::unpack(&archive::file(commit, &format!("{name}.tar.zst")), &sandbox.path(""));
+    archive::unpack(
+        &archive::file(commit, &format!("{name}.tar.zst")),
+        &sandbox.path(""),
+    );
     for start in ["first", "second"] {
         let mut command = walser();
-        command.args(["start", "--set=listeners=PLAINTEXT://127.0.0.1:0", KEEP_OFFSETS]);
+        command.args([
+            "start",
+            "--set=listeners=PLAINTEXT://127.0.0.1:0",
+            KEEP_OFFSETS,
+        ]);
         command.arg("--data-dir").arg(sandbox.path(name));
         let broker = Broker::spawn(command);
-        let found = contents(&connect(&broker.address).await, &GROUPS).await.unwrap();
+        let found = contents(&connect(&broker.address).await, &GROUPS)
+            .await
+            .unwrap();
         assert_eq!(found, expected, "{name}, {start} start");
         assert_eq!(broker.stop(), Some(0));
     }
 }
 
 async fn connect(address: &str) -> Cluster {
-    Cluster::connect(&Env::system(), address, ClientOptions::named("test")).await.unwrap()
+    Cluster::connect(&Env::system(), address, ClientOptions::named("test"))
+        .await
+        .unwrap()
 }

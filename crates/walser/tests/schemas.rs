@@ -20,7 +20,10 @@ fn order_with(field: &str) -> String {
 /// A broker, and the URL of its registry.
 fn start(sandbox: &Sandbox) -> (Broker, String) {
     let broker = sandbox.start(&["--set", "http.listeners=127.0.0.1:0"]);
-    let url = broker.greeting.split_whitespace().find(|it| it.starts_with("http://"));
+    let url = broker
+        .greeting
+        .split_whitespace()
+        .find(|it| it.starts_with("http://"));
     let url = format!("{}/registry", url.expect("a console").trim_end_matches('/'));
     (broker, url)
 }
@@ -34,7 +37,10 @@ fn words(line: &str) -> Vec<&str> {
 fn fails(broker: &Broker, line: &str, input: &str, code: i32, part: &str) {
     let done = broker.run_with(&words(line), input);
     assert_eq!(done.code, code, "{line}: {done:?}");
-    assert!(done.out.contains(part) || done.err.contains(part), "{line}: {done:?}");
+    assert!(
+        done.out.contains(part) || done.err.contains(part),
+        "{line}: {done:?}"
+    );
 }
 
 #[test]
@@ -43,7 +49,10 @@ fn the_verbs_work_on_the_broker_and_by_url() {
     let (broker, url) = start(&sandbox);
     let second = order_with(r#"{"name":"note","type":"string","default":""}"#);
     let broken = order_with(r#"{"name":"price","type":"long"}"#);
-    for (subject, way) in [("own", String::new()), ("a/b?é", format!("--registry {url}"))] {
+    for (subject, way) in [
+        ("own", String::new()),
+        ("a/b?é", format!("--registry {url}")),
+    ] {
         let line = |line: &str| format!("schema {} {way}", line.replace('S', subject));
         let out = |text: &str, input: &str| broker.out_with(&words(&line(text)), input);
         let json = |text: &str| broker.json(&words(&line(text)));
@@ -68,7 +77,10 @@ fn the_verbs_work_on_the_broker_and_by_url() {
             diff.contains("backward compatible: no") && diff.contains("forward compatible: yes")
         );
 
-        assert_eq!(json("level S --set full-transitive")["level"], "FULL_TRANSITIVE");
+        assert_eq!(
+            json("level S --set full-transitive")["level"],
+            "FULL_TRANSITIVE"
+        );
         let inherited = json!({"subject": subject, "level": "BACKWARD", "inherited": true});
         assert_eq!(json("level S --unset"), inherited);
         assert_eq!(json("mode S --set readonly")["mode"], "READONLY");
@@ -84,10 +96,24 @@ fn the_verbs_work_on_the_broker_and_by_url() {
     }
 
     broker.out_with(&words("schema register urn:x:1"), ORDER);
-    fails(&broker, "schema show urn:x:1", "", 5, "write 'urn:x:1:latest'");
+    fails(
+        &broker,
+        "schema show urn:x:1",
+        "",
+        5,
+        "write 'urn:x:1:latest'",
+    );
     let both = "--config confluent.key.schema.validation=true --config errors.deadletterqueue.group.enable=true";
-    fails(&broker, &format!("topic create dlq.jobs {both}"), "", 2, "cannot demand schemas");
-    let wrong = url.replace("http://", "http://u:secret@").replace("/registry", "/v1/other");
+    fails(
+        &broker,
+        &format!("topic create dlq.jobs {both}"),
+        "",
+        2,
+        "cannot demand schemas",
+    );
+    let wrong = url
+        .replace("http://", "http://u:secret@")
+        .replace("/registry", "/v1/other");
     let done = broker.run(&["schema", "list", "--registry", &wrong]);
     assert!(done.code != 0 && !done.err.contains("secret"), "{done:?}");
 }

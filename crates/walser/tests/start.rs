@@ -9,9 +9,16 @@ use crate::support::{Broker, Sandbox, disk, finished, walser};
 fn a_broker_prints_its_address_and_stops_cleanly() {
     let sandbox = Sandbox::new("start");
     let broker = sandbox.start(&[]);
-    assert!(broker.greeting.contains("is ready after"), "{}", broker.greeting);
+    assert!(
+        broker.greeting.contains("is ready after"),
+        "{}",
+        broker.greeting
+    );
     assert!(broker.greeting.contains("/data\n"), "{}", broker.greeting);
-    let next = format!("walser topic create hello --bootstrap-server {}", broker.address);
+    let next = format!(
+        "walser topic create hello --bootstrap-server {}",
+        broker.address
+    );
     assert!(broker.greeting.contains(&next), "{}", broker.greeting);
     assert_eq!(broker.stop(), Some(0));
 }
@@ -22,12 +29,18 @@ fn a_restart_keeps_topics_records_and_offsets() {
     let broker = sandbox.start(&[]);
     broker.out(&["topic", "create", "t", "-c", "retention.ms=-1"]);
     broker.out_with(&["topic", "produce", "t"], "one\ntwo\n");
-    assert_eq!(broker.out(&["topic", "consume", "t", "--group", "g", "--max", "1"]), "one\n");
+    assert_eq!(
+        broker.out(&["topic", "consume", "t", "--group", "g", "--max", "1"]),
+        "one\n"
+    );
     assert_eq!(broker.stop(), Some(0));
 
     let broker = sandbox.start(&[]);
     assert_eq!(broker.out(&["topic", "consume", "t"]), "one\ntwo\n");
-    assert_eq!(broker.out(&["topic", "consume", "t", "--group", "g"]), "two\n");
+    assert_eq!(
+        broker.out(&["topic", "consume", "t", "--group", "g"]),
+        "two\n"
+    );
     let described = broker.json(&["topic", "describe", "t"]);
     assert_eq!(described[0]["settings"]["retention.ms"], "-1");
     assert_eq!(broker.stop(), Some(0));
@@ -37,7 +50,9 @@ fn a_restart_keeps_topics_records_and_offsets() {
 fn acknowledged_records_survive_a_kill() {
     let sandbox = Sandbox::new("kill");
     let broker = sandbox.start(&[]);
-    let input: String = (0..1000).map(|number| format!("record {number}\n")).collect();
+    let input: String = (0..1000)
+        .map(|number| format!("record {number}\n"))
+        .collect();
     broker.out_with(&["topic", "produce", "t"], &input);
     broker.kill();
     let broker = sandbox.start(&[]);
@@ -92,7 +107,10 @@ fn an_error_names_the_directory_that_cannot_be_created() {
         "listeners=PLAINTEXT://127.0.0.1:0",
     ]);
     assert_eq!(refused.code, 7, "{refused:?}");
-    assert!(refused.err.contains(&*inside.to_string_lossy()), "{refused:?}");
+    assert!(
+        refused.err.contains(&*inside.to_string_lossy()),
+        "{refused:?}"
+    );
 }
 
 #[test]
@@ -107,7 +125,10 @@ fn a_listener_that_leaves_its_default_port_says_so() {
             break broker.greeting.clone();
         }
     };
-    assert!(greeting.contains("attention  port 9644 is taken, so http listens on "), "{greeting}");
+    assert!(
+        greeting.contains("attention  port 9644 is taken, so http listens on "),
+        "{greeting}"
+    );
     assert!(!greeting.contains("so rocketmq listens"), "{greeting}");
 }
 
@@ -124,21 +145,41 @@ fn a_taken_port_ends_the_start_before_anything_is_written() {
         &format!("listeners=PLAINTEXT://127.0.0.1:{port}"),
     ]);
     assert_eq!(refused.code, 6, "{refused:?}");
-    assert!(refused.err.contains(&format!("127.0.0.1:{port}")), "{refused:?}");
+    assert!(
+        refused.err.contains(&format!("127.0.0.1:{port}")),
+        "{refused:?}"
+    );
     assert!(refused.err.contains("--port"), "{refused:?}");
-    assert!(!disk().exists(&data), "the failed start created the directory");
+    assert!(
+        !disk().exists(&data),
+        "the failed start created the directory"
+    );
 
     let mut command = walser();
-    command.args(["quickstart", "--exit", "--port", &port.to_string(), "--data-dir"]).arg(&data);
+    command
+        .args([
+            "quickstart",
+            "--exit",
+            "--port",
+            &port.to_string(),
+            "--data-dir",
+        ])
+        .arg(&data);
     let refused = finished(command, "");
     assert_eq!(refused.code, 6, "{refused:?}");
-    assert!(refused.err.contains("walser quickstart --port"), "{refused:?}");
+    assert!(
+        refused.err.contains("walser quickstart --port"),
+        "{refused:?}"
+    );
 }
 
 #[test]
 fn wrong_settings_end_the_start_before_anything_is_written() {
     let sandbox = Sandbox::new("settings");
-    let file = sandbox.write("w.properties", "node.id=1\nlog.retenton.ms=5\nnum.partitions=0\n");
+    let file = sandbox.write(
+        "w.properties",
+        "node.id=1\nlog.retenton.ms=5\nnum.partitions=0\n",
+    );
     let file = file.to_string_lossy();
     let data = sandbox.path("data");
     let refused = sandbox.refused(&[
@@ -166,8 +207,14 @@ fn wrong_settings_end_the_start_before_anything_is_written() {
 
     let refused = sandbox.refused(&["--config", "/nonexistent/walser.toml"]);
     assert_eq!(refused.code, 2, "{refused:?}");
-    assert!(refused.err.contains("/nonexistent/walser.toml"), "{refused:?}");
-    assert!(!disk().exists(&data), "the failed start created the directory");
+    assert!(
+        refused.err.contains("/nonexistent/walser.toml"),
+        "{refused:?}"
+    );
+    assert!(
+        !disk().exists(&data),
+        "the failed start created the directory"
+    );
 }
 
 #[test]
@@ -179,7 +226,13 @@ fn flags_override_the_environment_which_overrides_the_file() {
     );
     let mut command = walser();
     command
-        .args(["start", "--set", "listeners=PLAINTEXT://127.0.0.1:0", "--set", "num.partitions=4"])
+        .args([
+            "start",
+            "--set",
+            "listeners=PLAINTEXT://127.0.0.1:0",
+            "--set",
+            "num.partitions=4",
+        ])
         .env("WALSER_NUM_PARTITIONS", "3")
         .env("WALSER_LOG_RETENTION_MS", "2000000")
         .env("WALSER_CONFIG", file)
@@ -189,7 +242,10 @@ fn flags_override_the_environment_which_overrides_the_file() {
     let broker = crate::support::Broker::spawn(command);
     broker.out(&["topic", "create", "t"]);
     assert_eq!(
-        broker.json(&["topic", "describe", "t"])[0]["partitions"].as_array().unwrap().len(),
+        broker.json(&["topic", "describe", "t"])[0]["partitions"]
+            .as_array()
+            .unwrap()
+            .len(),
         4
     );
 
@@ -231,7 +287,11 @@ fn a_stock_server_properties_starts_a_broker() {
 
     let mut broker = crate::support::Broker::spawn_as_is(command);
     let mut log = broker.take_stderr().unwrap();
-    assert!(broker.address.starts_with("127.0.0.1:"), "{}", broker.address);
+    assert!(
+        broker.address.starts_with("127.0.0.1:"),
+        "{}",
+        broker.address
+    );
 
     broker.out(&["topic", "create", "t"]);
     let explained = broker.out(&["config", "explain", "node.id"]);
@@ -267,8 +327,14 @@ fn each_listener_advertises_its_own_address() {
         .env("KAFKA_NODE_ID", "1")
         .env("KAFKA_PROCESS_ROLES", "broker,controller")
         .env("KAFKA_CONTROLLER_LISTENER_NAMES", "CONTROLLER")
-        .env("KAFKA_LISTENERS", "INSIDE://127.0.0.1:0,CONTROLLER://:9093,OUTSIDE://127.0.0.1:0")
-        .env("KAFKA_LISTENER_SECURITY_PROTOCOL_MAP", "INSIDE:PLAINTEXT,OUTSIDE:PLAINTEXT")
+        .env(
+            "KAFKA_LISTENERS",
+            "INSIDE://127.0.0.1:0,CONTROLLER://:9093,OUTSIDE://127.0.0.1:0",
+        )
+        .env(
+            "KAFKA_LISTENER_SECURITY_PROTOCOL_MAP",
+            "INSIDE:PLAINTEXT,OUTSIDE:PLAINTEXT",
+        )
         .env("KAFKA_HEAP_OPTS", "-Xmx1g")
         .env("KAFKA_PORT", "tcp://10.0.0.1:9092")
         .env("WALSER_SERVICE_HOST", "10.0.0.1")
@@ -282,8 +348,14 @@ fn each_listener_advertises_its_own_address() {
 
     for address in addresses {
         let explained = broker.out(&["config", "explain", "cluster.id", "-b", address]);
-        assert!(explained.contains(&format!("broker 1 at {address})")), "{explained}");
-        assert!(explained.contains("in force     4L6g3nShT-eMCtK--X86sw"), "{explained}");
+        assert!(
+            explained.contains(&format!("broker 1 at {address})")),
+            "{explained}"
+        );
+        assert!(
+            explained.contains("in force     4L6g3nShT-eMCtK--X86sw"),
+            "{explained}"
+        );
     }
 }
 
@@ -310,11 +382,24 @@ fn quickstart_works_twice_in_the_same_directory() {
     for beginning in ["created topic 'quickstart'", "found topic 'quickstart'"] {
         let mut command = walser();
         command
-            .args(["quickstart", "--exit", "--port", "0", "--records", "2000", "--data-dir"])
+            .args([
+                "quickstart",
+                "--exit",
+                "--port",
+                "0",
+                "--records",
+                "2000",
+                "--data-dir",
+            ])
             .arg(sandbox.path("data"));
         let done = finished(command, "");
         assert_eq!(done.code, 0, "{done:?}");
-        for part in [beginning, "sent 2,000 records", "read 2,000 records", "records/s"] {
+        for part in [
+            beginning,
+            "sent 2,000 records",
+            "read 2,000 records",
+            "records/s",
+        ] {
             assert!(done.out.contains(part), "no '{part}' in {done:?}");
         }
         assert_eq!(done.err, "", "{done:?}");
@@ -326,7 +411,9 @@ fn quickstarts_share_a_folder_with_each_other_and_with_a_broker() {
     let sandbox = Sandbox::new("quickstarts");
     let run = |options: &[&str], parts: &[&str]| {
         let mut command = walser();
-        command.args(["quickstart", "--exit", "--port", "0", "--records", "10"]).args(options);
+        command
+            .args(["quickstart", "--exit", "--port", "0", "--records", "10"])
+            .args(options);
         command.current_dir(sandbox.path(""));
         let done = finished(command, "");
         assert_eq!((done.code, done.err.as_str()), (0, ""), "{done:?}");
@@ -334,16 +421,29 @@ fn quickstarts_share_a_folder_with_each_other_and_with_a_broker() {
     };
 
     for nodes in ["3", "2"] {
-        run(&["--nodes", nodes], &["3 brokers are ready", "none is missing"]);
+        run(
+            &["--nodes", nodes],
+            &["3 brokers are ready", "none is missing"],
+        );
     }
 
     let mut command = walser();
-    command.args(["start", "--port", "0"]).current_dir(sandbox.path(""));
+    command
+        .args(["start", "--port", "0"])
+        .current_dir(sandbox.path(""));
     let broker = crate::support::Broker::spawn_as_is(command);
     run(&[], &["using ./walser-quickstart", "console    http://"]);
 
     let mut command = walser();
-    command.args(["start", "--port", "0", "--data-dir", "second", "--join", &broker.address]);
+    command.args([
+        "start",
+        "--port",
+        "0",
+        "--data-dir",
+        "second",
+        "--join",
+        &broker.address,
+    ]);
     command.current_dir(sandbox.path(""));
     drop((crate::support::Broker::spawn_as_is(command), broker));
     run(&[], &["using ./walser-quickstart"]);
@@ -351,7 +451,10 @@ fn quickstarts_share_a_folder_with_each_other_and_with_a_broker() {
 
 #[test]
 fn a_command_without_a_broker_fails_with_advice() {
-    let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let free = TcpListener::bind("127.0.0.1:0")
+        .unwrap()
+        .local_addr()
+        .unwrap();
     let mut command = walser();
     command.args(["topic", "list", "-b", &free.to_string()]);
     let done = finished(command, "");
@@ -362,7 +465,10 @@ fn a_command_without_a_broker_fails_with_advice() {
     let file = sandbox.write("client.properties", "security.protocol=PLAINTEXT\n");
     for verb in [["topic", "list"], ["cluster", "check"]] {
         let mut command = walser();
-        command.args(verb).args(["-b", &free.to_string(), "--command-config"]).arg(&file);
+        command
+            .args(verb)
+            .args(["-b", &free.to_string(), "--command-config"])
+            .arg(&file);
         let done = finished(command, "");
         assert_eq!(done.code, 3, "{done:?}");
         assert!(done.err.contains("Start it, or name another"), "{done:?}");
@@ -380,15 +486,24 @@ fn only_listeners_on_a_default_host_answer_on_both_loopback_addresses() {
     };
 
     let mut command = walser();
-    command.args(["start", "--port", "0", "--data-dir"]).arg(sandbox.path("default"));
+    command
+        .args(["start", "--port", "0", "--data-dir"])
+        .arg(sandbox.path("default"));
     let default = Broker::spawn(command);
-    assert!(default.address.starts_with("127.0.0.1:"), "{}", default.address);
+    assert!(
+        default.address.starts_with("127.0.0.1:"),
+        "{}",
+        default.address
+    );
     assert!(answers_on_ipv6(&default.address));
 
     // ACLs and quotas see the same address as the list of connections.
     let on_ipv6 = default.address.replace("127.0.0.1", "[::1]");
     let connections = default.out(&["connection", "list", "-b", &on_ipv6]);
-    assert!(connections.contains("127.0.0.1") && !connections.contains("::1"), "{connections}");
+    assert!(
+        connections.contains("127.0.0.1") && !connections.contains("::1"),
+        "{connections}"
+    );
 
     let named = sandbox.start(&[]);
     assert!(!answers_on_ipv6(&named.address));

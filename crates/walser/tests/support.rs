@@ -54,7 +54,10 @@ impl Sandbox {
         let mut command = walser();
         command.args(["start", "--set", "listeners=PLAINTEXT://127.0.0.1:0"]);
         command.args(["--set", "group.initial.rebalance.delay.ms=0"]);
-        command.arg("--data-dir").arg(self.path("data")).args(arguments);
+        command
+            .arg("--data-dir")
+            .arg(self.path("data"))
+            .args(arguments);
         command
     }
 
@@ -116,7 +119,10 @@ pub struct Refusal {
 
 /// Runs a command until it ends.
 pub fn finished(mut command: Command, input: &str) -> Refusal {
-    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
     let mut child = command.spawn().unwrap();
     let watchdog = Watchdog::of(&child);
     let mut stdin = child.stdin.take().unwrap();
@@ -229,7 +235,13 @@ impl Broker {
         let mut child = command.spawn().unwrap();
         let watchdog = Some(Watchdog::of(&child));
         let out = BufReader::new(child.stdout.take().unwrap());
-        Launched(Broker { child, out, address: String::new(), greeting: String::new(), watchdog })
+        Launched(Broker {
+            child,
+            out,
+            address: String::new(),
+            greeting: String::new(),
+            watchdog,
+        })
     }
 
     /// Process id.
@@ -258,7 +270,10 @@ impl Broker {
             // NOWAIT leaves the status of a process that has ended to `Child::wait`.
             let until = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
             let status = retry_on_intr(|| waitid(WaitId::Pid(pid), until)).unwrap();
-            assert!(status.is_some_and(|it| it.stopped()), "the broker ended before it stopped");
+            assert!(
+                status.is_some_and(|it| it.stopped()),
+                "the broker ended before it stopped"
+            );
         }
     }
 
@@ -285,7 +300,9 @@ impl Broker {
     /// Runs a command against the broker, with standard input.
     pub fn run_with(&self, arguments: &[&str], input: &str) -> Refusal {
         let mut command = walser();
-        command.args(arguments).env("WALSER_BOOTSTRAP_SERVER", &self.address);
+        command
+            .args(arguments)
+            .env("WALSER_BOOTSTRAP_SERVER", &self.address);
         finished(command, input)
     }
 
@@ -327,7 +344,13 @@ impl Mounted {
     pub fn tmpfs(path: PathBuf) -> Mounted {
         disk().create_dir_all(&path).unwrap();
         let mut mount = Command::new("mount");
-        mount.args(["-t", "tmpfs", "-o", &format!("size={DISK_BYTES}"), "walser-test"]);
+        mount.args([
+            "-t",
+            "tmpfs",
+            "-o",
+            &format!("size={DISK_BYTES}"),
+            "walser-test",
+        ]);
         let done = finished(
             {
                 mount.arg(&path);

@@ -15,8 +15,19 @@ fn a_topic_can_be_created_described_altered_and_deleted() {
     assert_eq!((done.code, done.out.as_str()), (0, ""), "{done:?}");
     assert!(done.err.contains("there are no topics"), "{done:?}");
 
-    let create = ["topic", "create", "t", "--partitions", "3", "--config", "durability=relaxed"];
-    assert_eq!(broker.out(&create), "created topic t with 3 partitions, durability relaxed\n");
+    let create = [
+        "topic",
+        "create",
+        "t",
+        "--partitions",
+        "3",
+        "--config",
+        "durability=relaxed",
+    ];
+    assert_eq!(
+        broker.out(&create),
+        "created topic t with 3 partitions, durability relaxed\n"
+    );
     let again = broker.run(&create);
     assert_eq!(again.code, 1, "{again:?}");
     assert!(again.err.contains("--if-not-exists"), "{again:?}");
@@ -47,7 +58,11 @@ fn a_topic_can_be_created_described_altered_and_deleted() {
     assert_eq!(described["partitions"].as_array().unwrap().len(), 5);
 
     broker.out(&["topic", "delete", "t"]);
-    for verb in [["topic", "describe", "t"], ["topic", "delete", "t"], ["topic", "consume", "t"]] {
+    for verb in [
+        ["topic", "describe", "t"],
+        ["topic", "delete", "t"],
+        ["topic", "consume", "t"],
+    ] {
         let done = broker.run(&verb);
         assert_eq!(done.code, 5, "{done:?}");
         assert!(done.err.contains("there is no topic 't'"), "{done:?}");
@@ -58,34 +73,67 @@ fn a_topic_can_be_created_described_altered_and_deleted() {
 fn a_compacted_topic_keeps_the_last_record_of_each_key() {
     let sandbox = Sandbox::new("compact");
     let broker = sandbox.start(&["--set", "log.cleaner.backoff.ms=50"]);
-    let settings = ["cleanup.policy=compact", "segment.ms=1", "min.cleanable.dirty.ratio=0"];
+    let settings = [
+        "cleanup.policy=compact",
+        "segment.ms=1",
+        "min.cleanable.dirty.ratio=0",
+    ];
     let settings = settings.iter().flat_map(|setting| ["-c", setting]);
-    broker.out(&["topic", "create", "t"].into_iter().chain(settings).collect::<Vec<_>>());
+    broker.out(
+        &["topic", "create", "t"]
+            .into_iter()
+            .chain(settings)
+            .collect::<Vec<_>>(),
+    );
 
     // Each batch has its own timestamp, so each starts a segment.
     for n in 0..6_i64 {
         let time = 1_700_000_000_000_i64 + n * 1000;
         let record = |key: &str| json!({"key": key, "value": n.to_string(), "timestamp": time});
-        let input = format!("{}\n{}\n", record("a"), record(if n < 3 { "b" } else { "c" }));
+        let input = format!(
+            "{}\n{}\n",
+            record("a"),
+            record(if n < 3 { "b" } else { "c" })
+        );
         broker.out_with(&["topic", "produce", "t", "--json"], &input);
     }
 
     let consume = ["topic", "consume", "t", "-o", "json"];
     let fields = |line: &str| {
         let record: serde_json::Value = serde_json::from_str(line).unwrap();
-        (record["offset"].as_i64().unwrap(), record["key"].clone(), record["value"].clone())
+        (
+            record["offset"].as_i64().unwrap(),
+            record["key"].clone(),
+            record["value"].clone(),
+        )
     };
 
     // The last segment is not compacted. Before it remain the newest record of each key: one of
     // `a`, the last of `b`, and one of `c`.
-    let expected = [(5, "b", "2"), (8, "a", "4"), (9, "c", "4"), (10, "a", "5"), (11, "c", "5")];
+    let expected = [
+        (5, "b", "2"),
+        (8, "a", "4"),
+        (9, "c", "4"),
+        (10, "a", "5"),
+        (11, "c", "5"),
+    ];
     let expected = expected.map(|(at, key, value)| (at, json!(key), json!(value)));
-    let is_compacted = || broker.out(&consume).lines().map(fields).eq(expected.iter().cloned());
+    let is_compacted = || {
+        broker
+            .out(&consume)
+            .lines()
+            .map(fields)
+            .eq(expected.iter().cloned())
+    };
     let patience = std::iter::repeat_with(|| {
         std::thread::sleep(std::time::Duration::from_millis(50));
         is_compacted()
     });
-    assert!(patience.take(1200).any(|done| done), "not compacted: {}", broker.out(&consume));
+    assert!(
+        patience.take(1200).any(|done| done),
+        "not compacted: {}",
+        broker.out(&consume)
+    );
 
     let keyless = broker.run_with(&["topic", "produce", "t"], "no key\n");
     assert_ne!(keyless.code, 0, "{keyless:?}");
@@ -98,13 +146,22 @@ fn the_broker_refuses_impossible_requests_with_a_reason() {
     let broker = sandbox.start(&[]);
     for (verb, part) in [
         (&["topic", "create", "bad/name"][..], "bad/name"),
-        (&["topic", "create", "t", "-c", "retenton.ms=5"], "did you mean 'retention.ms'?"),
-        (&["topic", "create", "t", "-c", "retention.ms=soon"], "a whole number, -1 or more"),
+        (
+            &["topic", "create", "t", "-c", "retenton.ms=5"],
+            "did you mean 'retention.ms'?",
+        ),
+        (
+            &["topic", "create", "t", "-c", "retention.ms=soon"],
+            "a whole number, -1 or more",
+        ),
         (&["topic", "create", "t", "-r", "3"], "replication factor"),
     ] {
         let done = broker.run(verb);
         assert_eq!(done.code, 2, "{done:?}");
-        assert!(done.err.to_lowercase().contains(&part.to_lowercase()), "no '{part}' in {done:?}");
+        assert!(
+            done.err.to_lowercase().contains(&part.to_lowercase()),
+            "no '{part}' in {done:?}"
+        );
     }
 
     broker.out(&["topic", "create", "t", "-p", "2"]);
@@ -136,8 +193,10 @@ fn records_come_back_as_they_were_sent() {
     }
 
     let text = broker.out(&["topic", "consume", "t", "--partition", "0", "-o", "json"]);
-    let found: Vec<serde_json::Value> =
-        text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    let found: Vec<serde_json::Value> = text
+        .lines()
+        .map(|line| serde_json::from_str(line).unwrap())
+        .collect();
     assert_eq!(found.len(), 15, "{text}");
 
     for (offset, mut record) in found.into_iter().enumerate() {
@@ -153,13 +212,18 @@ fn consume_respects_its_start_and_its_limit() {
     let broker = sandbox.start(&[]);
     broker.out(&["topic", "create", "t"]);
     let line = |n: i64| {
-        format!("{}\n", json!({"value": n.to_string(), "timestamp": 1_700_000_000_000 + n * 1000}))
+        format!(
+            "{}\n",
+            json!({"value": n.to_string(), "timestamp": 1_700_000_000_000 + n * 1000})
+        )
     };
     let input: String = (0..10).map(line).collect();
     broker.out_with(&["topic", "produce", "t", "--json"], &input);
 
     let consume = |arguments: &[&str]| {
-        broker.out(&[&["topic", "consume", "t"], arguments].concat()).replace('\n', " ")
+        broker
+            .out(&[&["topic", "consume", "t"], arguments].concat())
+            .replace('\n', " ")
     };
     assert_eq!(consume(&["--max", "3"]), "0 1 2 ");
     assert_eq!(consume(&["--from", "8"]), "8 9 ");
@@ -184,7 +248,11 @@ fn follow_waits_for_new_records() {
     let following = std::thread::spawn(move || finished(command, ""));
     broker.out_with(&["topic", "produce", "t"], "after\n");
     let done = following.join().unwrap();
-    assert_eq!((done.code, done.out.as_str()), (0, "before\nafter\n"), "{done:?}");
+    assert_eq!(
+        (done.code, done.out.as_str()),
+        (0, "before\nafter\n"),
+        "{done:?}"
+    );
 }
 
 #[test]
@@ -192,11 +260,19 @@ fn long_input_keeps_its_order() {
     let sandbox = Sandbox::new("long");
     let broker = sandbox.start(&[]);
     broker.out(&["topic", "create", "t"]);
-    let input: String = (0..100_000).map(|number| format!("line {number}\n")).collect();
+    let input: String = (0..100_000)
+        .map(|number| format!("line {number}\n"))
+        .collect();
     let done = broker.run_with(&["topic", "produce", "t"], &input);
     assert_eq!(done.code, 0, "{done:?}");
-    assert_eq!(done.err, "100,000 records sent to t\n", "a progress bar without a terminal");
-    assert!(broker.out(&["topic", "consume", "t"]) == input, "the lines came back changed");
+    assert_eq!(
+        done.err, "100,000 records sent to t\n",
+        "a progress bar without a terminal"
+    );
+    assert!(
+        broker.out(&["topic", "consume", "t"]) == input,
+        "the lines came back changed"
+    );
 }
 
 #[test]
@@ -209,10 +285,22 @@ fn an_invalid_line_is_reported_with_the_number_of_records_sent() {
     let bad = "{\"valu\": \"bad\"}\n";
 
     for (input, code, part) in [
-        (format!("{bad}{good}"), 2, "line 1 is not a record: it has 'valu'"),
+        (
+            format!("{bad}{good}"),
+            2,
+            "line 1 is not a record: it has 'valu'",
+        ),
         (format!("{bad}{good}"), 2, "; nothing was sent\n"),
-        (format!("{good}\n{bad}{good}"), 8, "line 3 is not a record: it has 'valu'"),
-        (format!("{good}{good}{bad}"), 8, "; the 2 records before it were sent\n"),
+        (
+            format!("{good}\n{bad}{good}"),
+            8,
+            "line 3 is not a record: it has 'valu'",
+        ),
+        (
+            format!("{good}{good}{bad}"),
+            8,
+            "; the 2 records before it were sent\n",
+        ),
     ] {
         let done = produce(&input);
         assert_eq!(done.code, code, "{done:?}");
@@ -221,13 +309,18 @@ fn an_invalid_line_is_reported_with_the_number_of_records_sent() {
 
     assert_eq!(broker.out(&["topic", "consume", "t"]), "good\n".repeat(3));
     let mut command = std::process::Command::new("sh");
-    command.args(["-c", "exec \"$@\" </", "sh"]).arg(walser().get_program());
+    command
+        .args(["-c", "exec \"$@\" </", "sh"])
+        .arg(walser().get_program());
     command.args(["topic", "produce", "t", "-b", &broker.address]);
 
     let done = command.output().unwrap();
     let said = String::from_utf8(done.stderr).unwrap();
     assert_eq!(done.status.code(), Some(1), "{said}");
-    assert!(said.contains("cannot read standard input: Is a directory"), "{said}");
+    assert!(
+        said.contains("cannot read standard input: Is a directory"),
+        "{said}"
+    );
 }
 
 #[test]
@@ -241,10 +334,17 @@ fn produce_announces_a_topic_that_it_creates() {
 
     let done = broker.run_with(&["topic", "produce", "orders"], "one\n");
     assert_eq!(done.err, "1 record sent to orders\n");
-    for verb in [&["topic", "consume", "odrers"][..], &["topic", "describe", "odrers"]] {
+    for verb in [
+        &["topic", "consume", "odrers"][..],
+        &["topic", "describe", "odrers"],
+    ] {
         let done = broker.run(verb);
         assert_eq!(done.code, 5, "{done:?}");
-        assert!(done.err.contains("no topic 'odrers'; did you mean 'orders'?"), "{done:?}");
+        assert!(
+            done.err
+                .contains("no topic 'odrers'; did you mean 'orders'?"),
+            "{done:?}"
+        );
     }
 }
 
@@ -255,9 +355,18 @@ fn input_may_have_a_byte_order_mark_crlf_and_trailing_blank_lines() {
     for (name, arguments, input, expected) in [
         ("text", &[][..], "\u{feff}one\r\ntwo\r\n\r\n", "one\ntwo\n"),
         ("keys", &["-k", "\\t"], "\u{feff}a\tone\n\n\n", "one\n"),
-        ("json", &["--json"], "\u{feff}{\"value\": \"one\"}\r\n\r\n{\"value\": 2}\n\n", "one\n2\n"),
+        (
+            "json",
+            &["--json"],
+            "\u{feff}{\"value\": \"one\"}\r\n\r\n{\"value\": 2}\n\n",
+            "one\n2\n",
+        ),
     ] {
-        let produce = [&["topic", "produce", name, "--compression", "ZSTD"], arguments].concat();
+        let produce = [
+            &["topic", "produce", name, "--compression", "ZSTD"],
+            arguments,
+        ]
+        .concat();
         broker.out_with(&produce, input);
         assert_eq!(
             broker.out(&["topic", "consume", name, "--from", "earliest"]),
@@ -269,7 +378,11 @@ fn input_may_have_a_byte_order_mark_crlf_and_trailing_blank_lines() {
     let keys = broker.out(&["topic", "consume", "keys", "-k", "\\t"]);
     assert_eq!(keys, "a\tone\n");
     let address = format!("PLAINTEXT://{}, 127.0.0.1:1", broker.address);
-    assert!(broker.out(&["topic", "list", "-b", &address]).contains("json"));
+    assert!(
+        broker
+            .out(&["topic", "list", "-b", &address])
+            .contains("json")
+    );
 
     let done = broker.run(&["topic", "list", "-b", "SASL_SSL://host:9093"]);
     assert_eq!(done.code, 2, "{done:?}");
@@ -296,7 +409,10 @@ fn a_group_continues_at_its_offsets_and_can_seek() {
     assert_eq!(consume(&[]), "");
 
     broker.out(&["group", "seek", "g", "t:0", "--to", "3", "--dry-run"]);
-    assert_eq!(broker.json(&["group", "describe", "g"])[0]["offsets"], at(5));
+    assert_eq!(
+        broker.json(&["group", "describe", "g"])[0]["offsets"],
+        at(5)
+    );
     broker.out(&["group", "seek", "g", "--to", "3"]);
     assert_eq!(consume(&[]), "4\n5\n");
 
@@ -319,7 +435,10 @@ fn explain_shows_the_current_value_of_a_setting() {
     let broker = sandbox.start(&["--set", "log.retention.hours=1"]);
     broker.out(&["topic", "create", "t"]);
     let text = broker.out(&["config", "explain", "retention.ms", "--topic", "t"]);
-    assert!(text.contains("is 3600000 (file, environment or flag)"), "{text}");
+    assert!(
+        text.contains("is 3600000 (file, environment or flag)"),
+        "{text}"
+    );
     let text = broker.out(&["config", "list", "--broker", "1"]);
     assert!(text.contains("log.retention.hours"), "{text}");
     let done = broker.run(&["config", "list", "--broker", "9"]);
@@ -332,7 +451,15 @@ fn explain_gives_the_value_to_the_scope_that_was_asked() {
     let broker = sandbox.start(&[]);
     broker.out(&["topic", "create", "t", "-c", "compression.type=zstd"]);
 
-    let text = broker.out(&["config", "explain", "compression.type", "--topic", "t", "-o", "json"]);
+    let text = broker.out(&[
+        "config",
+        "explain",
+        "compression.type",
+        "--topic",
+        "t",
+        "-o",
+        "json",
+    ]);
     let rows: serde_json::Value = serde_json::from_str(&text).unwrap();
     assert_eq!(rows[0]["scope"], "broker", "{text}");
     assert_eq!(rows[0].get("value"), None, "{text}");
@@ -345,8 +472,16 @@ fn describe_says_what_an_acknowledgement_means() {
     let broker = sandbox.start(&[]);
     let relaxed = ["-c", "durability=relaxed"];
     for (name, settings, said) in [
-        ("safe", &["-c", "flush.messages=9"][..], "once on stable storage"),
-        ("loose", &relaxed, "once in the page cache; a loss of power may take what came last"),
+        (
+            "safe",
+            &["-c", "flush.messages=9"][..],
+            "once on stable storage",
+        ),
+        (
+            "loose",
+            &relaxed,
+            "once in the page cache; a loss of power may take what came last",
+        ),
         (
             "bounded",
             &["-c", "durability=relaxed", "-c", "flush.messages=100"],
@@ -364,11 +499,17 @@ fn describe_says_what_an_acknowledgement_means() {
         ),
     ] {
         broker.out(&[&["topic", "create", name], settings].concat());
-        assert_eq!(broker.json(&["topic", "describe", name])[0]["acknowledged"], said);
+        assert_eq!(
+            broker.json(&["topic", "describe", name])[0]["acknowledged"],
+            said
+        );
         let text = broker.out(&["topic", "describe", name]);
         assert!(text.contains(&format!("acks        {said}\n")), "{text}");
         let text = broker.out(&["config", "explain", "flush.ms", "--topic", name]);
-        assert!(text.contains(&format!("records are acknowledged {said}\n")), "{text}");
+        assert!(
+            text.contains(&format!("records are acknowledged {said}\n")),
+            "{text}"
+        );
     }
 }
 
@@ -376,21 +517,32 @@ fn describe_says_what_an_acknowledgement_means() {
 fn settings_are_listed_and_explained_without_a_broker() {
     let run = |arguments: &[&str]| {
         let mut command = walser();
-        command.args(arguments).env("WALSER_BOOTSTRAP_SERVER", "127.0.0.1:1");
+        command
+            .args(arguments)
+            .env("WALSER_BOOTSTRAP_SERVER", "127.0.0.1:1");
         finished(command, "")
     };
     let done = run(&["config", "list", "-o", "json"]);
     let keys: serde_json::Value = serde_json::from_str(&done.out).unwrap();
-    let count = broker::config::Scope::ALL.iter().flat_map(|scope| scope.keys()).count();
+    let count = broker::config::Scope::ALL
+        .iter()
+        .flat_map(|scope| scope.keys())
+        .count();
     assert_eq!(keys.as_array().unwrap().len(), count);
 
     let done = run(&["config", "explain", "retention.ms"]);
     assert!(done.out.contains("(topic setting)"), "{done:?}");
-    assert!(done.out.contains("no broker answers at 127.0.0.1:1,"), "{done:?}");
+    assert!(
+        done.out.contains("no broker answers at 127.0.0.1:1,"),
+        "{done:?}"
+    );
 
     let done = run(&["config", "explain", "retenton.ms"]);
     assert_eq!(done.code, 5, "{done:?}");
-    assert!(done.err.contains("did you mean 'retention.ms'?"), "{done:?}");
+    assert!(
+        done.err.contains("did you mean 'retention.ms'?"),
+        "{done:?}"
+    );
 }
 
 #[test]
@@ -408,20 +560,33 @@ fn files_are_dumped_without_a_broker() {
 
     let dump = |name: &str, arguments: &[&str]| {
         let mut command = walser();
-        command.arg("dump").arg(sandbox.path("data/t-0").join(name)).args(arguments);
+        command
+            .arg("dump")
+            .arg(sandbox.path("data/t-0").join(name))
+            .args(arguments);
         finished(command, "")
     };
     let done = dump("00000000000000000000.log", &["--records"]);
     assert_eq!(done.code, 0, "{done:?}");
-    assert!(done.out.starts_with("baseOffset: 0 lastOffset: 1 count: 2"), "{done:?}");
+    assert!(
+        done.out.starts_with("baseOffset: 0 lastOffset: 1 count: 2"),
+        "{done:?}"
+    );
     assert!(done.out.contains(r#""key":"b","value":"2""#), "{done:?}");
 
     let done = dump("00000000000000000000.log", &["-o", "json"]);
     let first: serde_json::Value = serde_json::from_str(done.out.lines().next().unwrap()).unwrap();
-    assert_eq!((&first["base_offset"], &first["crc_is_right"]), (&json!(0), &json!(true)));
+    assert_eq!(
+        (&first["base_offset"], &first["crc_is_right"]),
+        (&json!(0), &json!(true))
+    );
     assert_eq!(dump("00000000000000000001.log", &[]).code, 5);
 
-    for name in ["partition.metadata", "../catalogue", "../large-0/00000000000000000030.snapshot"] {
+    for name in [
+        "partition.metadata",
+        "../catalogue",
+        "../large-0/00000000000000000030.snapshot",
+    ] {
         assert_eq!(dump(name, &[]).code, 0, "{name} is shown too");
     }
     assert_eq!(dump("something.else", &[]).code, 2);
@@ -454,16 +619,44 @@ fn dead_letters_are_filtered_and_settled_once() {
         json!({"value": value, "headers": headers}).to_string()
     });
     broker.out_with(&words("topic produce dlq.jobs --json"), &lines.join("\n"));
-    assert_eq!(broker.json(&words("dlq show dlq.jobs --from 1 --until 1"))["record"]["value"], "b");
-    assert_eq!(out("dlq discard dlq.jobs --dry-run"), "6 letters would be discarded\n");
-    assert_ne!(broker.run(&words("dlq redrive dlq.jobs --to tiny --max 3")).code, 0);
-    assert_eq!(broker.json(&words("dlq list dlq.jobs"))[0]["letters"], 5, "refused records stay");
+    assert_eq!(
+        broker.json(&words("dlq show dlq.jobs --from 1 --until 1"))["record"]["value"],
+        "b"
+    );
+    assert_eq!(
+        out("dlq discard dlq.jobs --dry-run"),
+        "6 letters would be discarded\n"
+    );
+    assert_ne!(
+        broker
+            .run(&words("dlq redrive dlq.jobs --to tiny --max 3"))
+            .code,
+        0
+    );
+    assert_eq!(
+        broker.json(&words("dlq list dlq.jobs"))[0]["letters"],
+        5,
+        "refused records stay"
+    );
 
-    assert_eq!(out("dlq redrive dlq.jobs --group g --max 3 --rate 500"), "3 letters redriven\n");
+    assert_eq!(
+        out("dlq redrive dlq.jobs --group g --max 3 --rate 500"),
+        "3 letters redriven\n"
+    );
     let rest = broker.run(&words("dlq redrive dlq.jobs --group g"));
-    assert_eq!((rest.code, rest.out.as_str()), (1, "1 letter redriven\n"), "{rest:?}");
+    assert_eq!(
+        (rest.code, rest.out.as_str()),
+        (1, "1 letter redriven\n"),
+        "{rest:?}"
+    );
     assert_eq!(out("topic consume jobs"), "a\nb\nc\na\ncopy\nc\n");
-    assert_eq!(out("dlq discard dlq.jobs --source jobs:0"), "2 letters discarded\n");
+    assert_eq!(
+        out("dlq discard dlq.jobs --source jobs:0"),
+        "2 letters discarded\n"
+    );
     assert_eq!(broker.json(&words("dlq list dlq.jobs"))[0]["letters"], 0);
-    assert_eq!(out("dlq redrive dlq.jobs --group h --include-settled"), "1 letter redriven\n");
+    assert_eq!(
+        out("dlq redrive dlq.jobs --group h --include-settled"),
+        "1 letter redriven\n"
+    );
 }

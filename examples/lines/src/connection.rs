@@ -29,7 +29,11 @@ impl LineStream {
     /// Reads a line. `None` if the connection has ended, or the line is too long or not UTF-8.
     async fn read(&mut self) -> Option<String> {
         let mut line = String::new();
-        (&mut self.0).take(LINE_BYTES_MAX).read_line(&mut line).await.ok()?;
+        (&mut self.0)
+            .take(LINE_BYTES_MAX)
+            .read_line(&mut line)
+            .await
+            .ok()?;
         Some(line.strip_suffix('\n')?.trim_end_matches('\r').to_owned())
     }
 
@@ -38,7 +42,9 @@ impl LineStream {
         let response = response.unwrap_or_else(|error| format!("ERROR {}", error.message));
         // A line break in a message must not begin another response.
         let line = response.replace(['\r', '\n'], " ") + "\n";
-        timeout(CALL_TIME_MAX, self.0.write_all(line.as_bytes())).await?.ok()?;
+        timeout(CALL_TIME_MAX, self.0.write_all(line.as_bytes()))
+            .await?
+            .ok()?;
         self.0.flush().await.ok()
     }
 }
@@ -64,13 +70,18 @@ pub(crate) async fn handshake(
         let (user, password) = login_line.strip_prefix("LOGIN ")?.split_once(' ')?;
         let origin = (connection_info, certificate_caller);
         let login = listeners::log_in(guard, origin, Some(user), password.as_bytes());
-        let caller = login.await?.map_err(|_| Kind::Denied.error("the login has failed"));
+        let caller = login
+            .await?
+            .map_err(|_| Kind::Denied.error("the login has failed"));
         lines.write(caller.clone().map(|_| "OK".to_owned())).await?;
         Some((lines, caller.ok()?))
     };
     let (lines, caller) = timeout(HANDSHAKE_TIMEOUT, authenticate).await??;
     let agent = Agent::new(gateway.clone(), caller.clone(), "lines".into());
-    Some((Box::pin(async move { _ = serve(&agent, lines).await }), Some(caller)))
+    Some((
+        Box::pin(async move { _ = serve(&agent, lines).await }),
+        Some(caller),
+    ))
 }
 
 /// Responds to each command until the connection ends, which returns `None`.
@@ -79,8 +90,14 @@ async fn serve(agent: &Agent, mut lines: LineStream) -> Option<()> {
     loop {
         let line = lines.read().await?;
         // The user may have been deleted since the login.
-        agent.gateway().guard().is_valid(agent.caller()).then_some(())?;
-        lines.write(Box::pin(handle_command(agent, &line)).await).await?;
+        agent
+            .gateway()
+            .guard()
+            .is_valid(agent.caller())
+            .then_some(())?;
+        lines
+            .write(Box::pin(handle_command(agent, &line)).await)
+            .await?;
     }
 }
 
@@ -92,7 +109,10 @@ async fn handle_command(agent: &Agent, line: &str) -> Result<String> {
         ["RECEIVE", group, topic] => receive(agent, group, topic).await,
         ["ACK", group, rest] => {
             let (topic, offset) = rest.split_once(' ').ok_or_else(invalid)?;
-            let offset = offset.parse().ok().filter(|offset| (0..i64::MAX).contains(offset));
+            let offset = offset
+                .parse()
+                .ok()
+                .filter(|offset| (0..i64::MAX).contains(offset));
             let next_offset = offset.ok_or_else(invalid)? + 1;
             agent
                 .commit_offset(group.into(), (topic.into(), 0), next_offset, CALL_TIME_MAX)
@@ -112,21 +132,43 @@ async fn send(agent: &Agent, topic: &str, text: &str) -> Result<String> {
     let now = Timestamp(agent.gateway().env().clock.latest_ms());
     batch.push(now, None, Some(text.as_bytes()), &[]);
     let batch = batch.build().map_err(|error| Kind::TooLarge.error(error))?;
-    Ok(format!("OK {}", agent.send(&topic, 0, batch, Deferral::None, CALL_TIME_MAX).await?))
+    Ok(format!(
+        "OK {}",
+        agent
+            .send(&topic, 0, batch, Deferral::None, CALL_TIME_MAX)
+            .await?
+    ))
 }
 
 /// Responds with the record at the group's committed offset in partition 0, or with `EMPTY`.
 async fn receive(agent: &Agent, group: &str, topic: &str) -> Result<String> {
     agent.require_group_read(group, topic)?;
-    let start_offset =
-        match agent.committed_offset(group.into(), (topic.into(), 0), CALL_TIME_MAX).await {
-            Err(error) if error.is(Kind::NoOffset) => 0,
-            offset => offset?,
-        };
+    let start_offset = match agent
+        .committed_offset(group.into(), (topic.into(), 0), CALL_TIME_MAX)
+        .await
+    {
+        Err(error) if error.is(Kind::NoOffset) => 0,
+        offset => offset?,
+    };
     let timeouts = (RECEIVE_WAIT, CALL_TIME_MAX);
-    let fetched =
-        agent.pull((topic.into(), 0), start_offset, 1, Expression::default(), timeouts).await?;
-    let Some(message) = fetched.messages.first() else { return Ok("EMPTY".to_owned()) };
-    let value = gateway::stored::parse_record(&message.record).value.unwrap_or_default();
-    Ok(format!("MESSAGE {} {}", message.offset, String::from_utf8_lossy(value)))
+    let fetched = agent
+        .pull(
+            (topic.into(), 0),
+            start_offset,
+            1,
+            Expression::default(),
+            timeouts,
+        )
+        .await?;
+    let Some(message) = fetched.messages.first() else {
+        return Ok("EMPTY".to_owned());
+    };
+    let value = gateway::stored::parse_record(&message.record)
+        .value
+        .unwrap_or_default();
+    Ok(format!(
+        "MESSAGE {} {}",
+        message.offset,
+        String::from_utf8_lossy(value)
+    ))
 }

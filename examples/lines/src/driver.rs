@@ -35,7 +35,14 @@ pub(crate) async fn count_all(remote: &InternalClient) -> Result<usize> {
     let image = remote.node().image();
     let request_count = |node| remote.router.call_node(node, &CountRequest, NODE_TIMEOUT);
     let responses = join_all(Vec::from_iter(
-        image.brokers().filter(|broker| !broker.fenced).map(|broker| request_count(broker.id)),
+        image
+            .brokers()
+            .filter(|broker| !broker.fenced)
+            .map(|broker| request_count(broker.id)),
     ));
-    responses.await.into_iter().map(|response| Ok(response?.0)).sum()
+    responses
+        .await
+        .into_iter()
+        .map(|response| Ok(response?.0))
+        .sum()
 }

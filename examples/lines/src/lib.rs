@@ -25,7 +25,10 @@ use self::driver::ClientCounter;
 /// Starts what every node runs for the protocol.
 pub fn attach(gateway: &Gateway) {
     let clients = Arc::new(ClientCounter::default());
-    gateway.internal_client().router.serve(&clients, ClientCounter::count_local);
+    gateway
+        .internal_client()
+        .router
+        .serve(&clients, ClientCounter::count_local);
     gateway.attach_extension(&clients);
     gateway.register_admin_handler::<CountClients>();
 }

@@ -11,8 +11,11 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut arguments = std::env::args().skip(1);
     let mut settings = Settings::new();
     let address = arguments.next().ok_or("the first argument is HOST:PORT")?;
-    arguments
-        .try_for_each(|setting| settings.set_flag(&setting).map_err(|error| error.to_string()))?;
+    arguments.try_for_each(|setting| {
+        settings
+            .set_flag(&setting)
+            .map_err(|error| error.to_string())
+    })?;
     let config = BrokerConfig::from_settings(settings).map_err(|errors| format!("{errors:?}"))?;
     runtime(&config)?.block_on(Box::pin(run(config, &address)))
 }
@@ -20,7 +23,9 @@ fn main() -> Result<(), Box<dyn Error>> {
 /// Runs a broker with a listener for lines at `address`, until a signal arrives or the node fails or is removed.
 async fn run(config: BrokerConfig, address: &str) -> Result<(), Box<dyn Error>> {
     let allows_insecure = config.security.allows_insecure;
-    let running = serve(config, std::future::pending()).await?.ok_or("stopped")?;
+    let running = serve(config, std::future::pending())
+        .await?
+        .ok_or("stopped")?;
     let gateway = running.gateway().clone();
     let mut terminate = signal(SignalKind::terminate())?;
     walser_lines::attach(&gateway);
@@ -32,7 +37,11 @@ async fn run(config: BrokerConfig, address: &str) -> Result<(), Box<dyn Error>> 
         return Err("other machines may connect only to a broker with a login".into());
     }
 
-    let tls = if is_trusted { Tls::Optional } else { Tls::Required };
+    let tls = if is_trusted {
+        Tls::Optional
+    } else {
+        Tls::Required
+    };
     let service = walser_lines::listen(gateway, listener, tls);
     println!("lines {address} kafka {}", running.kafka_addresses[0]);
     tokio::select! {

@@ -24,21 +24,30 @@ async fn start(folder: &Path, more: &[String]) -> RunningNode {
         "protocols=kafka".to_owned(),
     ];
     let mut settings = Settings::new();
-    own.iter().chain(more).for_each(|it| settings.set_flag(it).unwrap());
+    own.iter()
+        .chain(more)
+        .for_each(|it| settings.set_flag(it).unwrap());
     let config = BrokerConfig::from_settings(settings).unwrap();
-    Box::pin(serve(config, std::future::pending())).await.unwrap().unwrap()
+    Box::pin(serve(config, std::future::pending()))
+        .await
+        .unwrap()
+        .unwrap()
 }
 
 async fn ask(client: &mut BufReader<Stream>, line: &str) -> String {
-    client.write_all(format!("{line}\r\n").as_bytes()).await.unwrap();
+    client
+        .write_all(format!("{line}\r\n").as_bytes())
+        .await
+        .unwrap();
     let mut answer = String::new();
     client.read_line(&mut answer).await.unwrap();
     answer.trim_end().to_owned()
 }
 
 async fn count(env: &Env, node: SocketAddr) -> gateway::Result<usize> {
-    let connection =
-        Connection::connect(env, &node.to_string(), &ClientOptions::named("test")).await.unwrap();
+    let connection = Connection::connect(env, &node.to_string(), &ClientOptions::named("test"))
+        .await
+        .unwrap();
     admin::decode_response(
         &connection
             .send_node_request(CountClients.encode(), Duration::from_secs(60))
@@ -52,8 +61,11 @@ async fn a_client_sends_and_receives_through_a_node_that_does_not_lead() {
     let env = Env::system();
     let folder = std::env::temp_dir().join(format!("walser-lines-{:x}", env.random.next_u64()));
     let first = start(&folder.join("1"), &[]).await;
-    let topic =
-        CreateTopic { name: "words".to_owned(), partitions: Some(1), ..CreateTopic::default() };
+    let topic = CreateTopic {
+        name: "words".to_owned(),
+        partitions: Some(1),
+        ..CreateTopic::default()
+    };
     first
         .gateway()
         .internal_client()
@@ -62,8 +74,11 @@ async fn a_client_sends_and_receives_through_a_node_that_does_not_lead() {
         .await
         .remove(0)
         .unwrap();
-    let second =
-        start(&folder.join("2"), &[format!("cluster.join={}", first.kafka_addresses[0])]).await;
+    let second = start(
+        &folder.join("2"),
+        &[format!("cluster.join={}", first.kafka_addresses[0])],
+    )
+    .await;
     walser_lines::attach(second.gateway());
     let (listener, address) = listeners::bind::bind(&env, "127.0.0.1:0").await.unwrap();
     let service = walser_lines::listen(second.gateway().clone(), listener, Tls::Off);
@@ -83,7 +98,10 @@ async fn a_client_sends_and_receives_through_a_node_that_does_not_lead() {
         ("RECEIVE readers words", "MESSAGE 1 three"),
         ("ACK readers words 1", "OK"),
         ("RECEIVE readers words", "EMPTY"),
-        ("ACK readers words -1", "ERROR the commands are SEND, RECEIVE and ACK"),
+        (
+            "ACK readers words -1",
+            "ERROR the commands are SEND, RECEIVE and ACK",
+        ),
     ] {
         assert_eq!(ask(&mut client, line).await, answer, "{line}");
     }

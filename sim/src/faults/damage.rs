@@ -25,7 +25,8 @@ pub(super) fn flip_bit(host: &Host) -> Result<()> {
         let (path, position) = &candidates[random::below(candidates.len())];
         history::log(&format!("a bit flips at {position} of {}", path.display()));
         history::expect_error("the leader sent batches that cannot be appended");
-        host.disk.flip_bit(path, *position as u64, random::below(8).try_into()?);
+        host.disk
+            .flip_bit(path, *position as u64, random::below(8).try_into()?);
     }
     Ok(())
 }
@@ -33,7 +34,9 @@ pub(super) fn flip_bit(host: &Host) -> Result<()> {
 /// Chooses a random byte that a batch's checksum covers, at least half the time in the segment's newest batch. Returns `None` if the segment has no batch.
 fn choose_position(segment: &[u8]) -> Option<usize> {
     let batch_sizes = Vec::from_iter(
-        records::batches(segment).map_while(Result::ok).map(|batch| batch.bytes.len()),
+        records::batches(segment)
+            .map_while(Result::ok)
+            .map(|batch| batch.bytes.len()),
     );
     let newest_index = batch_sizes.len().checked_sub(1)?;
     let batch_index = random::pick(&[newest_index, random::below(batch_sizes.len())]);

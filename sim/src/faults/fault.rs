@@ -36,11 +36,24 @@ impl ActiveFault {
         node: usize,
         duration: Duration,
     ) -> Result<ActiveFault> {
-        let peers = world.hosts.keys().copied().chain([CLIENT_HOST]).filter(|other| *other != node);
-        let mut links =
-            Vec::from_iter(peers.flat_map(|other| {
-                [Link { from: node, to: other }, Link { from: other, to: node }]
-            }));
+        let peers = world
+            .hosts
+            .keys()
+            .copied()
+            .chain([CLIENT_HOST])
+            .filter(|other| *other != node);
+        let mut links = Vec::from_iter(peers.flat_map(|other| {
+            [
+                Link {
+                    from: node,
+                    to: other,
+                },
+                Link {
+                    from: other,
+                    to: node,
+                },
+            ]
+        }));
         match kind {
             FaultKind::Isolation | FaultKind::HeldRequests => {
                 links.retain(|link| link.from != CLIENT_HOST && link.to != CLIENT_HOST);
@@ -54,14 +67,22 @@ impl ActiveFault {
             _ => links.clear(),
         }
 
-        let link_names =
-            Vec::from_iter(links.iter().map(|link| format!("{}>{}", link.from, link.to)));
+        let link_names = Vec::from_iter(
+            links
+                .iter()
+                .map(|link| format!("{}>{}", link.from, link.to)),
+        );
         history::log(&format!(
             "FAULT {kind:?} of node {node} for {duration:?} {}",
             link_names.join(" ")
         ));
 
-        let fault = ActiveFault { kind, node, links, ends_at: world.now() + duration };
+        let fault = ActiveFault {
+            kind,
+            node,
+            links,
+            ends_at: world.now() + duration,
+        };
         fault.apply(world)?;
         Ok(fault)
     }
@@ -69,19 +90,24 @@ impl ActiveFault {
     /// Makes the fault take effect on its node's process, disk, clock or links.
     fn apply(&self, world: &mut World) -> Result<()> {
         let host = world.host(self.node);
-        host.has_bad_disk |=
-            matches!(self.kind, FaultKind::FullDisk | FaultKind::DiskError | FaultKind::Damage);
+        host.has_bad_disk |= matches!(
+            self.kind,
+            FaultKind::FullDisk | FaultKind::DiskError | FaultKind::Damage
+        );
 
         match self.kind {
             FaultKind::Stop => host.request_shutdown(),
             FaultKind::Kill | FaultKind::Wipe | FaultKind::Restore => world.kill_node(self.node),
             FaultKind::PowerCut if random::one_in(2) => {
-                host.disk.stop_at(1 + random::next_u64() % DISK_OPERATIONS_MAX);
+                host.disk
+                    .stop_at(1 + random::next_u64() % DISK_OPERATIONS_MAX);
             }
             FaultKind::PowerCut | FaultKind::Blackout => host.cut_power(),
             FaultKind::Freeze => host.is_frozen = true,
             FaultKind::WrongClock => {
-                host.clock.skew_ms.store(random::pick(&CLOCK_SKEWS_MS), Ordering::Relaxed);
+                host.clock
+                    .skew_ms
+                    .store(random::pick(&CLOCK_SKEWS_MS), Ordering::Relaxed);
             }
             FaultKind::SlowDisk => {
                 threads::update_disk_speed(self.node, |speed| {
@@ -93,10 +119,12 @@ impl ActiveFault {
             }
             FaultKind::FullDisk => {
                 host.is_full = true;
-                host.disk.fill_at(1 + random::next_u64() % DISK_OPERATIONS_MAX);
+                host.disk
+                    .fill_at(1 + random::next_u64() % DISK_OPERATIONS_MAX);
             }
             FaultKind::DiskError => {
-                host.disk.fail_change(1 + random::next_u64() % DISK_OPERATIONS_MAX);
+                host.disk
+                    .fail_change(1 + random::next_u64() % DISK_OPERATIONS_MAX);
             }
             FaultKind::Damage => damage::flip_bit(host)?,
             FaultKind::BucketOutage => {
@@ -151,11 +179,17 @@ impl ActiveFault {
             FaultKind::Kill | FaultKind::Damage | FaultKind::Reset | FaultKind::Join => {}
         }
 
-        if self.kind.ends_process() { world.start_node(self.node) } else { Ok(()) }
+        if self.kind.ends_process() {
+            world.start_node(self.node)
+        } else {
+            Ok(())
+        }
     }
 
     fn change_links(&self, world: &mut World, change: fn(&mut LinkState)) {
-        self.links.iter().for_each(|link| world.network.update_link(*link, change));
+        self.links
+            .iter()
+            .for_each(|link| world.network.update_link(*link, change));
     }
 
     /// Sends an operator's command to drain the node, or to let it serve again. The command is sent once and may fail, so a node may stay drained.

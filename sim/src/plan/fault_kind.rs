@@ -62,7 +62,10 @@ impl FaultKind {
 
     /// A run has at most one such fault, and only when all replicas are in sync.
     pub(crate) fn destroys_data(self) -> bool {
-        matches!(self, FaultKind::Wipe | FaultKind::Restore | FaultKind::Damage)
+        matches!(
+            self,
+            FaultKind::Wipe | FaultKind::Restore | FaultKind::Damage
+        )
     }
 
     pub(crate) fn ends_process(self) -> bool {

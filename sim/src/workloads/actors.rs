@@ -23,7 +23,9 @@ pub(super) async fn run(clients: &'static Clients) -> Result<()> {
         pending_call: Mutex::default(),
     });
 
-    clients.run_with_reconnect("the declaration", Protocol::NATS, declare_actors).await;
+    clients
+        .run_with_reconnect("the declaration", Protocol::NATS, declare_actors)
+        .await;
     tokio::join!(
         clients.run_with_reconnect("a worker", Protocol::NATS, run_worker),
         clients.run_with_reconnect("a worker", Protocol::NATS, run_worker),
@@ -65,8 +67,10 @@ impl ActorClient {
     async fn run(&self, mut stream: ClientStream) -> Result<()> {
         let inbox = open_inbox(&mut stream).await?;
         loop {
-            let Some(message_id) =
-                self.pending_call.lock().or_else(|| self.tracker.next_message_id())
+            let Some(message_id) = self
+                .pending_call
+                .lock()
+                .or_else(|| self.tracker.next_message_id())
             else {
                 return Ok(());
             };
@@ -79,8 +83,15 @@ impl ActorClient {
                 "",
             )
             .await?;
-            let count = record_latency("actor call", read_message(&mut stream)).await?.body;
-            assert_eq!(count, message_id.to_string(), "{} has miscounted its calls", self.subject);
+            let count = record_latency("actor call", read_message(&mut stream))
+                .await?
+                .body;
+            assert_eq!(
+                count,
+                message_id.to_string(),
+                "{} has miscounted its calls",
+                self.subject
+            );
 
             self.tracker.record_acknowledged(message_id);
             self.tracker.record_received(count.as_bytes());
@@ -97,13 +108,21 @@ async fn run_worker(mut stream: ClientStream) -> Result<()> {
         let call = read_message(&mut stream).await?;
         ensure!(!random::one_in(100), "it crashes in a call");
 
-        let state = call.headers.lines().find_map(|header| header.strip_prefix("Walser-State:"));
+        let state = call
+            .headers
+            .lines()
+            .find_map(|header| header.strip_prefix("Walser-State:"));
         let previous_count =
             String::from_utf8(BASE64_STANDARD.decode(state.unwrap_or_default().trim())?)?;
         let count = (previous_count.parse().unwrap_or(0_u64) + 1).to_string();
         let header = format!("Walser-Set-State: {}", BASE64_STANDARD.encode(&count));
-        publish(&mut stream, &call.reply_to.context("a call wants no reply")?, &header, &count)
-            .await?;
+        publish(
+            &mut stream,
+            &call.reply_to.context("a call wants no reply")?,
+            &header,
+            &count,
+        )
+        .await?;
     }
 }
 
@@ -160,7 +179,10 @@ async fn read_message(stream: &mut ClientStream) -> Result<Message> {
 
     let mut words = Vec::from_iter(command.split_whitespace());
     let length = words.pop().unwrap_or_default().parse()?;
-    let header_length = words.pop_if(|_| command.starts_with('H')).unwrap_or("0").parse()?;
+    let header_length = words
+        .pop_if(|_| command.starts_with('H'))
+        .unwrap_or("0")
+        .parse()?;
     let mut headers = String::from_utf8(read_bytes(stream, length).await?)?;
     let body = headers.split_off(header_length);
 
@@ -168,5 +190,9 @@ async fn read_message(stream: &mut ClientStream) -> Result<Message> {
         !headers.starts_with("NATS/1.0 5") && !headers.contains("Error"),
         "it answers {headers:?}"
     );
-    Ok(Message { reply_to: words.get(3).map(ToString::to_string), headers, body })
+    Ok(Message {
+        reply_to: words.get(3).map(ToString::to_string),
+        headers,
+        body,
+    })
 }

@@ -108,8 +108,14 @@ async fn publish_transactions(stream: ClientStream, tracker: &DeliveryTracker) -
         if response.starts_with(&CLOSE_CHANNEL) {
             tracker.record_uncommitted(&message_ids);
         }
-        ensure!(response == COMMIT_OK, "it answers {}", response.escape_ascii());
-        message_ids.iter().for_each(|message_id| tracker.record_acknowledged(*message_id));
+        ensure!(
+            response == COMMIT_OK,
+            "it answers {}",
+            response.escape_ascii()
+        );
+        message_ids
+            .iter()
+            .for_each(|message_id| tracker.record_acknowledged(*message_id));
         history::increment("amqp_commits");
     }
     Ok(())
@@ -118,15 +124,22 @@ async fn publish_transactions(stream: ClientStream, tracker: &DeliveryTracker) -
 /// Consumes a queue, and reports each message that it acknowledges to the tracker. Sometimes requeues a message, or crashes on purpose.
 async fn consume(stream: ClientStream, queue: &[u8], tracker: &DeliveryTracker) -> Result<()> {
     let mut channel = Channel::open(stream).await?;
-    channel.call(QOS, &[&[0; 4], &[0, random::pick(&[1, 20])], &[0]]).await?;
-    channel.call(CONSUME, &[RESERVED, queue, CONSUMER_TAG, &[0], EMPTY_TABLE]).await?;
+    channel
+        .call(QOS, &[&[0; 4], &[0, random::pick(&[1, 20])], &[0]])
+        .await?;
+    channel
+        .call(CONSUME, &[RESERVED, queue, CONSUMER_TAG, &[0], EMPTY_TABLE])
+        .await?;
 
     loop {
         let delivery = channel.expect(DELIVER).await?;
         let tag = &delivery[CONSUMER_TAG.len()..][..8];
         let _header = channel.read_frame().await?;
         let body = channel.read_frame().await?;
-        ensure!(!random::one_in(50), "it crashes before it has handled a message");
+        ensure!(
+            !random::one_in(50),
+            "it crashes before it has handled a message"
+        );
 
         if random::one_in(10) {
             channel.send(REJECT, &[tag, REQUEUE]).await?;
@@ -148,7 +161,9 @@ impl Channel {
     async fn open(stream: ClientStream) -> Result<Channel> {
         let mut channel = Channel::connect(stream).await?;
         for queue in QUEUES {
-            channel.call(DECLARE, &[RESERVED, queue, DURABLE, EMPTY_TABLE]).await?;
+            channel
+                .call(DECLARE, &[RESERVED, queue, DURABLE, EMPTY_TABLE])
+                .await?;
         }
         Ok(channel)
     }
@@ -156,15 +171,23 @@ impl Channel {
     /// Makes the AMQP 0-9-1 handshake as `guest`, and opens channel 1.
     async fn connect(mut stream: ClientStream) -> Result<Channel> {
         stream.write_all(b"AMQP\0\0\x09\x01").await?;
-        let mut channel = Channel { stream, channel_id: 0 };
+        let mut channel = Channel {
+            stream,
+            channel_id: 0,
+        };
         channel.expect(START).await?;
         channel
-            .send(START_OK, &[EMPTY_TABLE, b"\x05PLAIN\0\0\0\x0c\0guest\0guest\x05en_US"])
+            .send(
+                START_OK,
+                &[EMPTY_TABLE, b"\x05PLAIN\0\0\0\x0c\0guest\0guest\x05en_US"],
+            )
             .await?;
 
         let limits = channel.expect(TUNE).await?;
         let no_heartbeat = [0, 0];
-        channel.send(TUNE_OK, &[&limits[..6], &no_heartbeat]).await?;
+        channel
+            .send(TUNE_OK, &[&limits[..6], &no_heartbeat])
+            .await?;
         channel.call(OPEN, &[b"\x01/", RESERVED]).await?;
 
         channel.channel_id = 1;
@@ -179,10 +202,16 @@ impl Channel {
     /// Publishes a persistent message to `queue` through the default exchange. The message's id is its body.
     async fn publish_with_flags(&mut self, queue: &[u8], message_id: u64, flags: u8) -> Result<()> {
         let body = message_id.to_string();
-        let header =
-            [&PUBLISH[..2], RESERVED, &(body.len() as u64).to_be_bytes(), PERSISTENT].concat();
+        let header = [
+            &PUBLISH[..2],
+            RESERVED,
+            &(body.len() as u64).to_be_bytes(),
+            PERSISTENT,
+        ]
+        .concat();
 
-        self.send(PUBLISH, &[RESERVED, &[0], queue, &[flags]]).await?;
+        self.send(PUBLISH, &[RESERVED, &[0], queue, &[flags]])
+            .await?;
         self.write_frame(HEADER_FRAME, &header).await?;
         self.write_frame(BODY_FRAME, body.as_bytes()).await
     }
@@ -190,23 +219,36 @@ impl Channel {
     /// Sends a method, and waits for its `-ok` method, whose id is one higher.
     async fn call(&mut self, method: Method, arguments: &[&[u8]]) -> Result<()> {
         self.send(method, arguments).await?;
-        self.expect((u32::from_be_bytes(method) + 1).to_be_bytes()).await.map(drop)
+        self.expect((u32::from_be_bytes(method) + 1).to_be_bytes())
+            .await
+            .map(drop)
     }
 
     async fn send(&mut self, method: Method, arguments: &[&[u8]]) -> Result<()> {
-        self.write_frame(METHOD_FRAME, &[&method[..], &arguments.concat()].concat()).await
+        self.write_frame(METHOD_FRAME, &[&method[..], &arguments.concat()].concat())
+            .await
     }
 
     /// Reads the next frame, which must be `method`, and returns its arguments.
     async fn expect(&mut self, method: Method) -> Result<Vec<u8>> {
         let mut payload = self.read_frame().await?;
-        ensure!(payload.starts_with(&method), "it says {}", payload.escape_ascii());
+        ensure!(
+            payload.starts_with(&method),
+            "it says {}",
+            payload.escape_ascii()
+        );
         Ok(payload.split_off(method.len()))
     }
 
     async fn write_frame(&mut self, kind: u8, payload: &[u8]) -> Result<()> {
         let length = u32::try_from(payload.len())?.to_be_bytes();
-        let frame = [&[kind, 0, self.channel_id][..], &length, payload, &[FRAME_END]].concat();
+        let frame = [
+            &[kind, 0, self.channel_id][..],
+            &length,
+            payload,
+            &[FRAME_END],
+        ]
+        .concat();
         Ok(self.stream.write_all(&frame).await?)
     }
 

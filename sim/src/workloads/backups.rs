@@ -49,7 +49,10 @@ async fn back_up_and_restore(clients: &Clients, tracker: &DeliveryTracker) -> Re
         prune_backups(clients, &bucket).await;
 
         let name = format!("restored-{iteration}");
-        retry("a restore", || run_or_kill(restore_topic(clients, &bucket, &backup, &name))).await;
+        retry("a restore", || {
+            run_or_kill(restore_topic(clients, &bucket, &backup, &name))
+        })
+        .await;
         tracker
             .check_copy(&acknowledged, &read_restored_topic(clients, &name).await?)
             .context(name)?;
@@ -65,9 +68,9 @@ async fn back_up_and_restore(clients: &Clients, tracker: &DeliveryTracker) -> Re
 async fn run_or_kill<T>(command: impl Future<Output = Result<T>>) -> Result<T> {
     let command = Box::pin(command);
     match random::one_in(3) {
-        true => {
-            timeout(random::millis(1..=1_500), command).await.context("the command is killed")?
-        }
+        true => timeout(random::millis(1..=1_500), command)
+            .await
+            .context("the command is killed")?,
         false => command.await,
     }
 }
@@ -76,16 +79,27 @@ async fn create_backup(clients: &Clients, bucket: &Bucket) -> Result<Backup> {
     let cluster = clients.connect(Site::Main).await;
     let backup =
         backup::create(&cluster, bucket, &Options::default(), &Progress::default()).await?;
-    ensure!(backup.describe_missing_data().is_empty(), "{:?}", backup.describe_missing_data());
+    ensure!(
+        backup.describe_missing_data().is_empty(),
+        "{:?}",
+        backup.describe_missing_data()
+    );
     Ok(backup)
 }
 
 /// Deletes all backups but the latest. The command may fail during a fault, but must not report problems if it succeeds.
 async fn prune_backups(clients: &Clients, bucket: &Bucket) {
     // No command runs now, and the locks of killed ones would outlast the run.
-    let unlock = || async { Ok(bucket.delete(&bucket.list("locks", usize::MAX).await?).await?) };
+    let unlock = || async {
+        Ok(bucket
+            .delete(&bucket.list("locks", usize::MAX).await?)
+            .await?)
+    };
     retry("unlocking", unlock).await;
-    let retention = BackupRetention { last: 1, ..BackupRetention::default() };
+    let retention = BackupRetention {
+        last: 1,
+        ..BackupRetention::default()
+    };
     if let Ok(pruned) =
         backup::prune(&clients.env, bucket, retention, false, &Progress::default()).await
     {
@@ -102,16 +116,32 @@ async fn restore_topic(
     name: &str,
 ) -> Result<()> {
     let cluster = clients.connect(Site::Main).await;
-    let selection = TopicSelection { topics: vec![TOPIC.to_owned()], excluded: Vec::new() };
-    let options =
-        TopicOptions { selection, new_name: Some(name.to_owned()), ..TopicOptions::default() };
+    let selection = TopicSelection {
+        topics: vec![TOPIC.to_owned()],
+        excluded: Vec::new(),
+    };
+    let options = TopicOptions {
+        selection,
+        new_name: Some(name.to_owned()),
+        ..TopicOptions::default()
+    };
     let progress = Progress::default();
 
-    let mut plan =
-        RestorePlan::build(&cluster, bucket, backup, &backup.image(None)?, &options, &progress)
-            .await?;
+    let mut plan = RestorePlan::build(
+        &cluster,
+        bucket,
+        backup,
+        &backup.image(None)?,
+        &options,
+        &progress,
+    )
+    .await?;
     // If the topic exists already, the previous attempt was killed in its last step.
-    if !plan.problems.iter().any(|problem| problem.contains("exists")) {
+    if !plan
+        .problems
+        .iter()
+        .any(|problem| problem.contains("exists"))
+    {
         plan.run().await?;
         assert!(plan.problems.is_empty(), "{name} lacks {:?}", plan.problems);
     }

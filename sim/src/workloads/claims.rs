@@ -62,7 +62,9 @@ async fn create_queue_and_group(clients: &Clients) -> Cluster {
         let cluster = clients.connect(Site::Main).await;
         let set = |value: &str| ConfigChange::Set(value.to_owned());
         let changes = [("segment.ms", set("200")), ("delivery.delay", set("true"))];
-        Admin::new(&cluster).alter_configs(&ConfigResource::topic(TOPIC), &changes).await?;
+        Admin::new(&cluster)
+            .alter_configs(&ConfigResource::topic(TOPIC), &changes)
+            .await?;
         commit(&cluster, Offset::ZERO).await?;
         Ok(cluster)
     })
@@ -79,10 +81,15 @@ async fn produce(clients: &Clients, trackers: [&DeliveryTracker; 2]) -> Result<(
             value: Some(deliver_at_ms.to_string().into()),
         };
         let headers = Vec::from_iter(random::one_in(8).then_some(header));
-        let record = NewRecord { headers, ..NewRecord::new(TOPIC, message_id.to_string()) };
+        let record = NewRecord {
+            headers,
+            ..NewRecord::new(TOPIC, message_id.to_string())
+        };
 
         kafka::send(&producer, record).await.wait().await?;
-        trackers.iter().for_each(|tracker| tracker.record_acknowledged(message_id));
+        trackers
+            .iter()
+            .for_each(|tracker| tracker.record_acknowledged(message_id));
         random_pause().await;
     }
     Ok(())
@@ -105,7 +112,10 @@ async fn consume_leaving_unacked(
     let is_released = IS_RELEASED.load(Relaxed);
     subscribe(&mut stream, "").await?;
     loop {
-        ensure!(is_released || !IS_RELEASED.load(Relaxed), "it releases its messages");
+        ensure!(
+            is_released || !IS_RELEASED.load(Relaxed),
+            "it releases its messages"
+        );
         let frame = stomp::expect_frame(&mut stream, "MESSAGE").await?;
         let (head, body) = frame.split_once("\n\n").context("a frame has no body")?;
         let id = head
@@ -115,7 +125,9 @@ async fn consume_leaving_unacked(
 
         if is_released || !body.parse::<u64>()?.is_multiple_of(UNACKED_EVERY) {
             tracker.record_received(body.as_bytes());
-            stream.write_all(format!("ACK\nid:{id}\n\n\0").as_bytes()).await?;
+            stream
+                .write_all(format!("ACK\nid:{id}\n\n\0").as_bytes())
+                .await?;
         }
     }
 }
@@ -143,7 +155,9 @@ async fn consume_with_lag(cluster: &Cluster, tracker: &DeliveryTracker) -> ! {
 
 async fn commit(cluster: &Cluster, next_offset: Offset) -> Result<()> {
     let offsets = [(TopicPartition::new(TOPIC, 0), next_offset)];
-    Ok(Admin::new(cluster).set_group_offsets(GROUP, &offsets).await?)
+    Ok(Admin::new(cluster)
+        .set_group_offsets(GROUP, &offsets)
+        .await?)
 }
 
 /// Rereads the topic until the broker has deleted most acknowledged records: at most twice the unacknowledged ones remain, and some slack.
@@ -156,7 +170,11 @@ async fn wait_until_shrunk(clients: &Clients, sent_count: usize) {
         let mut empty_polls = 0;
         while empty_polls < 3 {
             let records = kafka::poll(&mut consumer).await;
-            empty_polls = if records.is_empty() { empty_polls + 1 } else { 0 };
+            empty_polls = if records.is_empty() {
+                empty_polls + 1
+            } else {
+                0
+            };
             stored_offsets.extend(records.iter().map(|record| record.offset));
         }
         if (unacked_count..=2 * unacked_count + SLACK_RECORDS).contains(&stored_offsets.len()) {

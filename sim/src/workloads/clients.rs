@@ -36,7 +36,10 @@ impl Clients {
     /// Connects to a random node of the main cluster. Returns the node's id and the stream.
     pub(super) async fn connect_to_any(&self, protocol: Protocol) -> Result<(usize, ClientStream)> {
         let node = 1 + random::below(self.plan.size);
-        Ok((node, BufReader::new(self.env.net.connect(address(node, protocol.port)).await?)))
+        Ok((
+            node,
+            BufReader::new(self.env.net.connect(address(node, protocol.port)).await?),
+        ))
     }
 
     /// Runs `session` on a connection to a random node, and again on a new connection until it succeeds. `client` names it in the log.
@@ -49,7 +52,9 @@ impl Clients {
         retry(client, || async {
             let (node, stream) = self.connect_to_any(protocol).await?;
             tracing::debug!("{client} connects to node {node}");
-            session(stream).await.with_context(|| format!("node {node}"))
+            session(stream)
+                .await
+                .with_context(|| format!("node {node}"))
         })
         .await;
     }
@@ -66,21 +71,33 @@ impl Clients {
         goal: &str,
         is_excused: impl Fn(&World) -> bool,
     ) -> Result<()> {
-        self.trackers.lock().iter().for_each(|tracker| tracker.reset_progress());
+        self.trackers
+            .lock()
+            .iter()
+            .for_each(|tracker| tracker.reset_progress());
         world.run_until(goal, |world| {
             if is_excused(world) {
                 return Ok(());
             }
-            self.trackers.lock().iter().try_for_each(|tracker| tracker.check_progress())
+            self.trackers
+                .lock()
+                .iter()
+                .try_for_each(|tracker| tracker.check_progress())
         })
     }
 
     /// Stops the producers, and runs the simulation until all acknowledged messages have arrived and all clients that have to finish have done so.
     pub(crate) fn finish(&self, world: &mut World) -> Result<()> {
-        self.trackers.lock().iter().for_each(|tracker| tracker.close());
+        self.trackers
+            .lock()
+            .iter()
+            .for_each(|tracker| tracker.close());
 
         world.run_until("all confirmed messages have arrived", |_| {
-            self.trackers.lock().iter().try_for_each(|tracker| tracker.check_complete())?;
+            self.trackers
+                .lock()
+                .iter()
+                .try_for_each(|tracker| tracker.check_complete())?;
             for (name, task) in self.awaited_tasks.lock().iter() {
                 anyhow::ensure!(task.is_finished(), "{name} has not finished");
             }
@@ -101,7 +118,14 @@ impl Clients {
 
     /// Waits until the caller is the last unfinished task of [`Clients::spawn_awaited`].
     pub(super) async fn wait_for_other_tasks(&self) {
-        while self.awaited_tasks.lock().iter().filter(|(_, task)| !task.is_finished()).count() > 1 {
+        while self
+            .awaited_tasks
+            .lock()
+            .iter()
+            .filter(|(_, task)| !task.is_finished())
+            .count()
+            > 1
+        {
             random_pause().await;
         }
     }

@@ -30,7 +30,9 @@ pub(super) async fn retry<T, F: Future<Output = Result<T>>>(
 pub(super) async fn with_read_timeout<T>(
     reading: impl Future<Output = std::io::Result<T>>,
 ) -> Result<T> {
-    Ok(timeout(READ_TIMEOUT, reading).await.context("it is silent")??)
+    Ok(timeout(READ_TIMEOUT, reading)
+        .await
+        .context("it is silent")??)
 }
 
 pub(super) async fn read_bytes(stream: &mut ClientStream, count: usize) -> Result<Vec<u8>> {

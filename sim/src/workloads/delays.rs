@@ -14,7 +14,9 @@ const TOPIC: &str = "reminders";
 /// Produces records with a delivery time, and checks that each arrives once and not early. The key carries that time to the consumer.
 pub(super) async fn run(clients: &'static Clients) -> Result<()> {
     let tracker = clients.add_tracker("delays", Guarantee::ExactlyOnce);
-    let cluster = clients.create_topic(TOPIC, 2, &[("delivery.delay", "true")]).await?;
+    let cluster = clients
+        .create_topic(TOPIC, 2, &[("delivery.delay", "true")])
+        .await?;
     let clock = &clients.env.clock;
 
     clients.spawn_producer(tracker, |body| {
@@ -23,7 +25,10 @@ pub(super) async fn run(clients: &'static Clients) -> Result<()> {
             name: "walser-deliver-at".to_owned(),
             value: Some(deliver_at_ms.clone().into()),
         };
-        NewRecord { headers: vec![header], ..NewRecord::new(TOPIC, body).with_key(deliver_at_ms) }
+        NewRecord {
+            headers: vec![header],
+            ..NewRecord::new(TOPIC, body).with_key(deliver_at_ms)
+        }
     });
 
     clients.spawn_second_consumer(Site::Main, TOPIC, tracker);
@@ -37,7 +42,10 @@ pub(super) async fn run(clients: &'static Clients) -> Result<()> {
             let deliver_at_ms: i64 =
                 str::from_utf8(record.key.as_deref().unwrap_or_default())?.parse()?;
             let early_ms = deliver_at_ms - clock.wall_ms();
-            assert!(may_be_early || early_ms <= 0, "record {message_id} comes {early_ms} ms early");
+            assert!(
+                may_be_early || early_ms <= 0,
+                "record {message_id} comes {early_ms} ms early"
+            );
         }
     }
 }

@@ -36,7 +36,9 @@ pub(super) async fn run(clients: &'static Clients) -> Result<()> {
     }
     producer.close().await?;
 
-    clients.spawn_producer(tracker, |body| NewRecord::new(TOPIC, body.clone()).with_key(body));
+    clients.spawn_producer(tracker, |body| {
+        NewRecord::new(TOPIC, body.clone()).with_key(body)
+    });
     clients.spawn_awaited(
         "the committer",
         commit_and_verify(cluster, clients.connect(Site::Main).await, commit_tracker),
@@ -58,7 +60,10 @@ async fn consume(clients: &Clients, tracker: &DeliveryTracker) -> Result<()> {
 
     loop {
         let records = member.poll(POLL_TIMEOUT).await?;
-        ensure!(!random::one_in(100), "it crashes before it has handled its records");
+        ensure!(
+            !random::one_in(100),
+            "it crashes before it has handled its records"
+        );
         for record in records {
             tracker.record_received(kafka::record_value(&record));
         }
@@ -82,7 +87,10 @@ async fn commit_and_verify(
         let commit = [(TopicPartition::new(COMMIT_TOPIC, 0), offset)];
         let started_at = clock.monotonic();
         retry("the committer", || async {
-            Ok(record_latency("offset commit", admin.set_group_offsets("counter", &commit)).await?)
+            Ok(
+                record_latency("offset commit", admin.set_group_offsets("counter", &commit))
+                    .await?,
+            )
         })
         .await;
         if clock.monotonic() > started_at + ONE_ATTEMPT_MAX {
@@ -92,13 +100,18 @@ async fn commit_and_verify(
         random_pause().await;
 
         let fetched_offsets = retry("the committer", || async {
-            Ok(Admin::new(&other_client).group_offsets("counter", None).await?)
+            Ok(Admin::new(&other_client)
+                .group_offsets("counter", None)
+                .await?)
         })
         .await;
         let is_kept = fetched_offsets.iter().any(|committed| {
             committed.offset == offset || retried_offsets.contains(&committed.offset)
         });
-        assert!(is_kept, "the committed offset {offset} has gone back to {fetched_offsets:?}");
+        assert!(
+            is_kept,
+            "the committed offset {offset} has gone back to {fetched_offsets:?}"
+        );
         tracker.record_received(message_id.to_string().as_bytes());
     }
     Ok(())

@@ -27,12 +27,21 @@ const ROLLBACK: &str = "12";
 /// Runs a transactional RocketMQ producer, and checks through Kafka consumers that exactly the committed messages arrive.
 pub(super) async fn run(clients: &'static Clients) -> Result<()> {
     let tracker = clients.add_tracker("half_messages", Guarantee::ExactlyOnce);
-    let cluster = clients.create_topic(TOPIC, 2, &[("delivery.delay", "true")]).await?;
+    let cluster = clients
+        .create_topic(TOPIC, 2, &[("delivery.delay", "true")])
+        .await?;
 
     env::spawn(clients.run_with_reconnect(
         "RocketMQ's producer",
         Protocol::ROCKETMQ_REMOTING,
-        move |stream| Producer { stream, tracker, undecided: None }.run(),
+        move |stream| {
+            Producer {
+                stream,
+                tracker,
+                undecided: None,
+            }
+            .run()
+        },
     ));
     clients.spawn_second_consumer(Site::Main, TOPIC, tracker);
     kafka::consume(&cluster, TOPIC, tracker).await
@@ -50,7 +59,8 @@ impl Producer {
     /// Sends RocketMQ half messages, and commits three in four of their local transactions. For one in four, it reports the outcome only when the broker checks back.
     async fn run(mut self) -> Result<()> {
         let heartbeat = json!({"clientID": "sim", "producerDataSet": [{"groupName": GROUP}]});
-        self.write_request(HEARTBEAT, json!({}), &heartbeat.to_string()).await?;
+        self.write_request(HEARTBEAT, json!({}), &heartbeat.to_string())
+            .await?;
         self.read_response().await?;
 
         while let Some(message_ids) = self.tracker.next_transaction(1) {
@@ -77,15 +87,23 @@ impl Producer {
         let fields = json!({"producerGroup": GROUP, "topic": TOPIC, "queueId": message_id.to_string(), "properties": properties});
 
         self.undecided = Some(message_id);
-        self.write_request(SEND, fields, &message_id.to_string()).await?;
+        self.write_request(SEND, fields, &message_id.to_string())
+            .await?;
         let response = self.read_response().await;
         self.undecided = None;
         response
     }
 
     async fn end_transaction(&mut self, message_id: u64, transaction: &Value) -> Result<()> {
-        let outcome = if self.tracker.is_acknowledged(message_id) { COMMIT } else { ROLLBACK };
-        tracing::debug!("RocketMQ's producer ends {} with {outcome}", transaction["transactionId"]);
+        let outcome = if self.tracker.is_acknowledged(message_id) {
+            COMMIT
+        } else {
+            ROLLBACK
+        };
+        tracing::debug!(
+            "RocketMQ's producer ends {} with {outcome}",
+            transaction["transactionId"]
+        );
         let fields =
             json!({"transactionId": transaction["transactionId"], "commitOrRollback": outcome});
         self.write_request(END_TRANSACTION, fields, "").await
@@ -102,7 +120,10 @@ impl Producer {
             }
 
             history::increment("checks");
-            let message_id = fields["msgId"].as_str().context("a check has no id")?.parse()?;
+            let message_id = fields["msgId"]
+                .as_str()
+                .context("a check has no id")?
+                .parse()?;
             if self.undecided != Some(message_id) {
                 self.end_transaction(message_id, &fields).await?;
             }
@@ -115,7 +136,9 @@ impl Producer {
         let header = json!({"code": code, "flag": flag, "opaque": 1, "language": "JAVA", "version": 413, "extFields": fields});
         let header = header.to_string();
 
-        self.stream.write_u32((4 + header.len() + body.len()).try_into()?).await?;
+        self.stream
+            .write_u32((4 + header.len() + body.len()).try_into()?)
+            .await?;
         self.stream.write_u32(header.len().try_into()?).await?;
         Ok(self.stream.write_all((header + body).as_bytes()).await?)
     }

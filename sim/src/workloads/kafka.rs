@@ -59,7 +59,9 @@ impl Clients {
             name: name.to_owned(),
             partitions: Some(partitions),
             replication_factor: Some(3),
-            configs: settings.map(|(key, value)| (key.to_string(), value.to_string())).collect(),
+            configs: settings
+                .map(|(key, value)| (key.to_string(), value.to_string()))
+                .collect(),
         };
 
         let cluster = self.connect(Site::Main).await;
@@ -123,7 +125,10 @@ impl Clients {
 }
 
 pub(super) async fn send(producer: &Producer, record: NewRecord) -> Delivery {
-    retry("a producer", || async { Ok(producer.send(record.clone()).await?) }).await
+    retry("a producer", || async {
+        Ok(producer.send(record.clone()).await?)
+    })
+    .await
 }
 
 /// A consumer of committed records, at the start of a topic.
@@ -135,7 +140,9 @@ pub(super) async fn new_consumer(cluster: &Cluster, topic: &str) -> Consumer {
             ..ConsumerOptions::default()
         };
         let mut consumer = Consumer::new(cluster, options);
-        consumer.assign_topic(topic, OffsetSpec::Exact(Offset::ZERO)).await?;
+        consumer
+            .assign_topic(topic, OffsetSpec::Exact(Offset::ZERO))
+            .await?;
         Ok(consumer)
     })
     .await
@@ -169,9 +176,14 @@ pub(super) async fn connect_to_leader(
     topic: &str,
     partition: i32,
 ) -> Result<Connection> {
-    let node =
-        cluster.topic(topic).await?.partition(partition).and_then(|metadata| metadata.leader);
-    Ok(cluster.connect_to_node(node.context("the partition has no leader")?).await?)
+    let node = cluster
+        .topic(topic)
+        .await?
+        .partition(partition)
+        .and_then(|metadata| metadata.leader);
+    Ok(cluster
+        .connect_to_node(node.context("the partition has no leader")?)
+        .await?)
 }
 
 pub(super) fn check_error_code(error_code: i16) -> Result<()> {

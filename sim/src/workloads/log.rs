@@ -34,8 +34,17 @@ struct TrackedPartition {
 impl TrackedPartition {
     /// Records the value at `offset`. Panics if a client has seen another value there.
     fn check_value_at(&self, offset: Offset, value: &[u8]) {
-        let is_same = self.values.lock().entry(offset).or_insert_with(|| value.to_vec()) == value;
-        assert!(is_same, "partition {} has had two records at offset {offset}", self.index);
+        let is_same = self
+            .values
+            .lock()
+            .entry(offset)
+            .or_insert_with(|| value.to_vec())
+            == value;
+        assert!(
+            is_same,
+            "partition {} has had two records at offset {offset}",
+            self.index
+        );
     }
 
     /// Whether the producers have stopped, and no client has seen a record at or after `offset`.
@@ -48,10 +57,12 @@ impl TrackedPartition {
 /// The seed may add an idle topic, a mirror, a producer with `acks=1`, and changes of the topic's settings.
 pub(super) async fn run(clients: &'static Clients) -> Result<()> {
     let partition_count = random::pick(&[1, 3, 6]);
-    let partitions = leak(Vec::from_iter((0..partition_count).map(|index| TrackedPartition {
-        index,
-        tracker: clients.add_tracker("kafka", Guarantee::ExactlyOnceInOrder),
-        values: Mutex::default(),
+    let partitions = leak(Vec::from_iter((0..partition_count).map(|index| {
+        TrackedPartition {
+            index,
+            tracker: clients.add_tracker("kafka", Guarantee::ExactlyOnceInOrder),
+            values: Mutex::default(),
+        }
     })));
     let cluster = clients.create_topic(TOPIC, partition_count, &[]).await?;
 
@@ -137,15 +148,21 @@ async fn produce(
             partition.tracker.record_acknowledged(message_id);
             Ok(())
         });
-        sleep(random::millis(1..=random::pick(&[5, 400 * u64::try_from(producer_count)?]))).await;
+        sleep(random::millis(
+            1..=random::pick(&[5, 400 * u64::try_from(producer_count)?]),
+        ))
+        .await;
     }
     Ok(producer.flush().await?)
 }
 
 /// Produces untracked records with `acks=1` and ignores errors. A failover can lose such records, which makes replicas diverge and truncate.
 async fn produce_with_acks_one(clients: &Clients, partitions: &[TrackedPartition]) -> Result<()> {
-    let options =
-        ProducerOptions { acks: Acks::Leader, idempotent: false, ..ProducerOptions::default() };
+    let options = ProducerOptions {
+        acks: Acks::Leader,
+        idempotent: false,
+        ..ProducerOptions::default()
+    };
     let producer = Producer::new(&clients.connect(Site::Main).await, options);
 
     while !partitions[0].tracker.is_closed() {
@@ -153,7 +170,9 @@ async fn produce_with_acks_one(clients: &Clients, partitions: &[TrackedPartition
             // A large record bypasses the journal.
             let padding = " ".repeat(if random::one_in(50) { 40_000 } else { 0 });
             let value = format!("{ACKS_ONE_PREFIX}{}{padding}", random::next_u64());
-            _ = producer.send(NewRecord::new(TOPIC, value).to_partition(partition.index)).await;
+            _ = producer
+                .send(NewRecord::new(TOPIC, value).to_partition(partition.index))
+                .await;
         }
         random_pause().await;
     }
@@ -171,7 +190,9 @@ async fn reconfigure(clients: &Clients, tracker: &DeliveryTracker) -> Result<()>
             ("segment.ms", ["300", "60000"]),
         ]);
         let change = ConfigChange::Set(random::pick(&values).to_owned());
-        _ = admin.alter_configs(&ConfigResource::topic(TOPIC), &[(name, change)]).await;
+        _ = admin
+            .alter_configs(&ConfigResource::topic(TOPIC), &[(name, change)])
+            .await;
         random_pause().await;
     }
     Ok(())

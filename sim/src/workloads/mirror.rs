@@ -15,8 +15,10 @@ use crate::plan::{MIRROR_NAME, Site};
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) async fn create(clients: &Clients) -> Result<Status> {
-    let choice =
-        Choice { topics: vec!["orders".to_owned(), "payments".to_owned()], ..Choice::default() };
+    let choice = Choice {
+        topics: vec!["orders".to_owned(), "payments".to_owned()],
+        ..Choice::default()
+    };
     send_admin_request(
         clients,
         MirrorRequest::Create(MIRROR_NAME.to_owned(), MIRROR_NAME.to_owned(), choice),

@@ -50,8 +50,12 @@ async fn run_with_qos(clients: &'static Clients, qos: u8) -> Result<()> {
         1 => clients.add_tracker("mqtt1", Guarantee::AtLeastOnce),
         _ => clients.add_tracker("mqtt2", Guarantee::ExactlyOnceInOrder),
     };
-    let sessions =
-        Sessions { qos, tracker, in_flight: Mutex::default(), unreleased: Mutex::default() };
+    let sessions = Sessions {
+        qos,
+        tracker,
+        in_flight: Mutex::default(),
+        unreleased: Mutex::default(),
+    };
 
     // The subscription has to exist before the first message is published.
     clients
@@ -71,14 +75,22 @@ async fn run_with_qos(clients: &'static Clients, qos: u8) -> Result<()> {
 impl Sessions {
     /// The topic name with its length.
     fn encoded_topic(&self) -> &'static [u8] {
-        if self.qos == 1 { b"\0\x04door" } else { b"\0\x04gate" }
+        if self.qos == 1 {
+            b"\0\x04door"
+        } else {
+            b"\0\x04gate"
+        }
     }
 
     /// Creates the subscriber's persistent session, and checks that the broker grants the requested QoS.
     async fn subscribe(&self, mut stream: ClientStream) -> Result<()> {
         connect(&mut stream, "subscriber", self.qos).await?;
-        write_packet(&mut stream, SUBSCRIBE, &[PACKET_ID, self.encoded_topic(), &[self.qos]])
-            .await?;
+        write_packet(
+            &mut stream,
+            SUBSCRIBE,
+            &[PACKET_ID, self.encoded_topic(), &[self.qos]],
+        )
+        .await?;
         ensure!(
             expect_packet(&mut stream, SUBACK).await?.last() == Some(&self.qos),
             "it refuses the subscription"
@@ -101,7 +113,11 @@ impl Sessions {
                 write_packet(
                     &mut stream,
                     first_byte,
-                    &[self.encoded_topic(), PACKET_ID, message_id.to_string().as_bytes()],
+                    &[
+                        self.encoded_topic(),
+                        PACKET_ID,
+                        message_id.to_string().as_bytes(),
+                    ],
                 )
                 .await?;
                 ensure!(!random::one_in(50), "it loses its connection");
@@ -123,10 +139,16 @@ impl Sessions {
 
     /// Resumes the subscriber's session, acknowledges each message, and reports it to the tracker. Sometimes crashes on purpose.
     async fn consume(&self, mut stream: ClientStream) -> Result<()> {
-        assert!(connect(&mut stream, "subscriber", self.qos).await?, "MQTT has lost a session");
+        assert!(
+            connect(&mut stream, "subscriber", self.qos).await?,
+            "MQTT has lost a session"
+        );
         loop {
             let Packet { kind, body } = read_packet(&mut stream).await?;
-            ensure!(!random::one_in(100), "it crashes before it has handled a packet");
+            ensure!(
+                !random::one_in(100),
+                "it crashes before it has handled a packet"
+            );
             if kind == PUBREL {
                 self.unreleased.lock().remove(&body);
                 write_packet(&mut stream, PUBCOMP, &[&body]).await?;
@@ -138,13 +160,20 @@ impl Sessions {
                 PUBLISH | self.qos << 1,
                 "MQTT has sent another kind of packet"
             );
-            let (id, payload) =
-                body.strip_prefix(self.encoded_topic()).context("the topic is wrong")?.split_at(2);
+            let (id, payload) = body
+                .strip_prefix(self.encoded_topic())
+                .context("the topic is wrong")?
+                .split_at(2);
             // At QoS 2, a packet id that still awaits its PUBREL marks a retransmission.
             if self.qos == 1 || self.unreleased.lock().insert(id.to_vec()) {
                 self.tracker.record_received(payload);
             }
-            write_packet(&mut stream, if self.qos == 1 { PUBACK } else { PUBREC }, &[id]).await?;
+            write_packet(
+                &mut stream,
+                if self.qos == 1 { PUBACK } else { PUBREC },
+                &[id],
+            )
+            .await?;
         }
     }
 }
@@ -155,7 +184,11 @@ async fn connect(stream: &mut ClientStream, role: &str, qos: u8) -> Result<bool>
     write_packet(
         stream,
         CONNECT,
-        &[b"\0\x04MQTT\x04\0\0\0", &[0, client_id.len() as u8], client_id.as_bytes()],
+        &[
+            b"\0\x04MQTT\x04\0\0\0",
+            &[0, client_id.len() as u8],
+            client_id.as_bytes(),
+        ],
     )
     .await?;
     let connack = expect_packet(stream, CONNACK).await?;
@@ -172,7 +205,9 @@ struct Packet {
 async fn write_packet(stream: &mut ClientStream, kind: u8, parts: &[&[u8]]) -> Result<()> {
     let body = parts.concat();
     tracing::trace!("MQTT sends {kind:x} {}", body.escape_ascii());
-    Ok(stream.write_all(&[&[kind, body.len() as u8], &body[..]].concat()).await?)
+    Ok(stream
+        .write_all(&[&[kind, body.len() as u8], &body[..]].concat())
+        .await?)
 }
 
 async fn read_packet(stream: &mut ClientStream) -> Result<Packet> {

@@ -32,13 +32,24 @@ type AcceptedOffsets = Mutex<BTreeMap<i64, Option<LeaderEpoch>>>;
 pub(super) async fn run(clients: &'static Clients) -> Result<()> {
     let tracker = clients.add_tracker("shares", Guarantee::AtLeastOnce);
     let cluster = clients.create_topic(TOPIC, 1, &[]).await?;
-    let group = ConfigResource { kind: ConfigResourceKind::Group, name: GROUP.to_owned() };
-    let from_start = ("share.auto.offset.reset", ConfigChange::Set("earliest".to_owned()));
-    Admin::new(&cluster).alter_configs(&group, &[from_start]).await?;
+    let group = ConfigResource {
+        kind: ConfigResourceKind::Group,
+        name: GROUP.to_owned(),
+    };
+    let from_start = (
+        "share.auto.offset.reset",
+        ConfigChange::Set("earliest".to_owned()),
+    );
+    Admin::new(&cluster)
+        .alter_configs(&group, &[from_start])
+        .await?;
 
     clients.spawn_producer(tracker, |body| NewRecord::new(TOPIC, body));
     let accepted = AcceptedOffsets::default();
-    retry("a member of a share group", || consume(clients, tracker, &accepted)).await;
+    retry("a member of a share group", || {
+        consume(clients, tracker, &accepted)
+    })
+    .await;
     Ok(())
 }
 
@@ -69,22 +80,34 @@ async fn consume(
             min_bytes: 1,
             max_records: 10,
             batch_size: 10,
-            topics: vec![FetchTopic { topic_id: topic.id.unwrap_or_default(), partitions }],
+            topics: vec![FetchTopic {
+                topic_id: topic.id.unwrap_or_default(),
+                partitions,
+            }],
             ..Default::default()
         };
         let response = leader.send(&request).await?;
         check_error_code(response.error_code)?;
-        let Some(partition) = response.responses.first().and_then(|topic| topic.partitions.first())
+        let Some(partition) = response
+            .responses
+            .first()
+            .and_then(|topic| topic.partitions.first())
         else {
             continue;
         };
 
         check_error_code(partition.acknowledge_error_code)?;
-        let confirmed_accepts =
-            pending_acks.drain(..).filter(|batch| batch.acknowledge_types == [ACCEPT]);
-        accepted.lock().extend(confirmed_accepts.map(|batch| (batch.first_offset, leader_epoch)));
+        let confirmed_accepts = pending_acks
+            .drain(..)
+            .filter(|batch| batch.acknowledge_types == [ACCEPT]);
+        accepted
+            .lock()
+            .extend(confirmed_accepts.map(|batch| (batch.first_offset, leader_epoch)));
         check_error_code(partition.error_code)?;
-        ensure!(!random::one_in(50), "it crashes before it has handled its records");
+        ensure!(
+            !random::one_in(50),
+            "it crashes before it has handled its records"
+        );
 
         for (offset, body) in acquired_values(partition)? {
             // A deposed leader cannot know what a later leader has accepted.
@@ -118,8 +141,11 @@ async fn join_group(cluster: &Cluster) -> Result<String> {
         subscribed_topic_names: Some(vec![TOPIC.into()]),
         ..Default::default()
     };
-    let response =
-        cluster.connect_to_coordinator(CoordinatorKind::Group, GROUP).await?.send(&request).await?;
+    let response = cluster
+        .connect_to_coordinator(CoordinatorKind::Group, GROUP)
+        .await?
+        .send(&request)
+        .await?;
     check_error_code(response.error_code).map(|()| member_id)
 }
 
@@ -137,8 +163,10 @@ fn acquired_values(partition: &PartitionData) -> Result<BTreeMap<i64, Vec<u8>>> 
             .iter()
             .any(|range| (range.first_offset..=range.last_offset).contains(&offset))
         {
-            let record =
-                batch.records(batch.record_section()).next().context("a batch is empty")??;
+            let record = batch
+                .records(batch.record_section())
+                .next()
+                .context("a batch is empty")??;
             values.insert(offset, record.value.unwrap_or_default().to_vec());
         }
     }

@@ -55,15 +55,22 @@ async fn consume(mut stream: ClientStream, tracker: &DeliveryTracker) -> Result<
             .lines()
             .find_map(|header| header.strip_prefix("ack:"))
             .context("a message has no id")?;
-        ensure!(!random::one_in(50), "it crashes before it has handled a message");
+        ensure!(
+            !random::one_in(50),
+            "it crashes before it has handled a message"
+        );
 
         tracker.record_received(body.as_bytes());
-        stream.write_all(format!("ACK\nid:{id}\n\n\0").as_bytes()).await?;
+        stream
+            .write_all(format!("ACK\nid:{id}\n\n\0").as_bytes())
+            .await?;
     }
 }
 
 pub(super) async fn connect(stream: &mut ClientStream) -> Result<()> {
-    stream.write_all(b"CONNECT\naccept-version:1.2\nhost:/\n\n\0").await?;
+    stream
+        .write_all(b"CONNECT\naccept-version:1.2\nhost:/\n\n\0")
+        .await?;
     expect_frame(stream, "CONNECTED").await.map(drop)
 }
 

@@ -39,7 +39,11 @@ struct State {
 
 impl DeliveryTracker {
     pub(super) fn new(name: &'static str, guarantee: Guarantee) -> DeliveryTracker {
-        DeliveryTracker { name, guarantee, state: Mutex::default() }
+        DeliveryTracker {
+            name,
+            guarantee,
+            state: Mutex::default(),
+        }
     }
 
     /// The id of the next message, which is also its body. `None` once the workload should stop producing.
@@ -53,8 +57,9 @@ impl DeliveryTracker {
 
     /// The ids of the next transaction's messages, which must not arrive before [`DeliveryTracker::record_commit_request`]. `None` once the workload should stop producing.
     pub(super) fn next_transaction(&self, count: usize) -> Option<Vec<u64>> {
-        let message_ids: Vec<u64> =
-            (0..count).map(|_| self.next_message_id()).collect::<Option<_>>()?;
+        let message_ids: Vec<u64> = (0..count)
+            .map(|_| self.next_message_id())
+            .collect::<Option<_>>()?;
         self.record_uncommitted(&message_ids);
         self.state.lock().transactions.push(message_ids.clone());
         Some(message_ids)
@@ -62,14 +67,23 @@ impl DeliveryTracker {
 
     /// Records that the client requests a commit of these messages, so they may arrive from now on.
     pub(super) fn record_commit_request(&self, message_ids: &[u64]) {
-        self.state.lock().uncommitted.retain(|message_id| !message_ids.contains(message_id));
+        self.state
+            .lock()
+            .uncommitted
+            .retain(|message_id| !message_ids.contains(message_id));
     }
 
     /// Records that these messages are not committed, so they must not arrive. Panics if one has.
     pub(super) fn record_uncommitted(&self, message_ids: &[u64]) {
         let mut state = self.state.lock();
-        let has_arrived = message_ids.iter().any(|message_id| state.received.contains(message_id));
-        assert!(!has_arrived, "{} has rolled back {message_ids:?} after a delivery", self.name);
+        let has_arrived = message_ids
+            .iter()
+            .any(|message_id| state.received.contains(message_id));
+        assert!(
+            !has_arrived,
+            "{} has rolled back {message_ids:?} after a delivery",
+            self.name
+        );
         state.uncommitted.extend(message_ids);
     }
 
@@ -89,8 +103,10 @@ impl DeliveryTracker {
         let name = self.name;
         let mut state = self.state.lock();
         let text = String::from_utf8_lossy(body);
-        let message_id =
-            text.parse().ok().filter(|message_id| (1..=state.last_sent_id).contains(message_id));
+        let message_id = text
+            .parse()
+            .ok()
+            .filter(|message_id| (1..=state.last_sent_id).contains(message_id));
         let Some(message_id) = message_id else {
             panic!("{name} has delivered {text:?}, which nobody has sent")
         };
@@ -122,8 +138,16 @@ impl DeliveryTracker {
     pub(super) fn check_progress(&self) -> Result<()> {
         let state = self.state.lock();
         let baseline = Some(&state.progress_after);
-        ensure!(state.acknowledged.last() > baseline, "{} confirms nothing", self.name);
-        ensure!(state.received.last() > baseline, "{} delivers nothing", self.name);
+        ensure!(
+            state.acknowledged.last() > baseline,
+            "{} confirms nothing",
+            self.name
+        );
+        ensure!(
+            state.received.last() > baseline,
+            "{} delivers nothing",
+            self.name
+        );
         Ok(())
     }
 
@@ -177,10 +201,16 @@ impl DeliveryTracker {
         received: &BTreeSet<u64>,
     ) -> Result<()> {
         let missing = Vec::from_iter(acknowledged.difference(received).take(10));
-        ensure!(missing.is_empty(), "{} lacks the messages {missing:?}", self.name);
+        ensure!(
+            missing.is_empty(),
+            "{} lacks the messages {missing:?}",
+            self.name
+        );
         for message_ids in &state.transactions {
-            let arrived_count =
-                message_ids.iter().filter(|message_id| received.contains(message_id)).count();
+            let arrived_count = message_ids
+                .iter()
+                .filter(|message_id| received.contains(message_id))
+                .count();
             ensure!(
                 arrived_count == 0 || arrived_count == message_ids.len(),
                 "{} has only a part of {message_ids:?}",

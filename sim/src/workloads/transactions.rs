@@ -55,7 +55,10 @@ pub(super) fn spawn_producers(
     for (name, protocol) in names.into_iter().zip([TxnProtocol::V1, TxnProtocol::V2]) {
         clients.spawn_awaited(name, async move {
             retry(name, || async {
-                Producer::start(clients, topic, name, protocol).await?.run(tracker).await
+                Producer::start(clients, topic, name, protocol)
+                    .await?
+                    .run(tracker)
+                    .await
             })
             .await;
             Ok(())
@@ -109,9 +112,12 @@ impl Producer {
             transaction_timeout_ms,
             ..Default::default()
         };
-        let coordinator =
-            cluster.connect_to_coordinator(CoordinatorKind::Transaction, transactional_id).await?;
-        let response = coordinator.send_with_timeout(&request, request_timeout).await?;
+        let coordinator = cluster
+            .connect_to_coordinator(CoordinatorKind::Transaction, transactional_id)
+            .await?;
+        let response = coordinator
+            .send_with_timeout(&request, request_timeout)
+            .await?;
         check_error_code(response.error_code)?;
 
         Ok(Producer {
@@ -120,8 +126,9 @@ impl Producer {
             transactional_id,
             protocol,
             request_timeout,
-            retry_time: RETRY_TIME_MIN
-                .max(Duration::from_millis(transaction_timeout_ms.unsigned_abs().into())),
+            retry_time: RETRY_TIME_MIN.max(Duration::from_millis(
+                transaction_timeout_ms.unsigned_abs().into(),
+            )),
             producer_id: response.producer_id,
             epoch: response.producer_epoch,
             sequence: 0,
@@ -164,7 +171,9 @@ impl Producer {
                 tracker.record_commit_request(&message_ids);
                 record_latency("transaction: EndTxn", self.end_transaction(Outcome::Commit))
                     .await?;
-                message_ids.iter().for_each(|message_id| tracker.record_acknowledged(*message_id));
+                message_ids
+                    .iter()
+                    .for_each(|message_id| tracker.record_acknowledged(*message_id));
             }
             random_pause().await;
         }
@@ -182,22 +191,33 @@ impl Producer {
             }],
             ..Default::default()
         };
-        let response =
-            self.coordinator().await?.send_version(&request, 3, self.request_timeout).await?;
+        let response = self
+            .coordinator()
+            .await?
+            .send_version(&request, 3, self.request_timeout)
+            .await?;
         let results = &response.results_by_topic_v3_and_below[0].results_by_partition;
-        results.iter().try_for_each(|result| check_error_code(result.partition_error_code))
+        results
+            .iter()
+            .try_for_each(|result| check_error_code(result.partition_error_code))
     }
 
     /// Sends one transactional record to a partition's leader. The message's id is its value.
     async fn produce(&self, partition_index: i32, message_id: u64) -> Result<()> {
         let now = Timestamp(self.cluster.env().clock.wall_ms());
         let batch = BatchBuilder::new(Codec::None)
-            .producer(ProducerId(self.producer_id), ProducerEpoch(self.epoch), self.sequence)
+            .producer(
+                ProducerId(self.producer_id),
+                ProducerEpoch(self.epoch),
+                self.sequence,
+            )
             .transactional()
             .push(now, None, Some(message_id.to_string().as_bytes()), &[])
             .build()?;
-        let partition_data =
-            vec![PartitionProduceData { index: partition_index, records: Some(batch) }];
+        let partition_data = vec![PartitionProduceData {
+            index: partition_index,
+            records: Some(batch),
+        }];
         let request = ProduceRequest {
             transactional_id: Some(self.transactional_id.into()),
             acks: -1,
@@ -209,9 +229,15 @@ impl Producer {
             }],
         };
 
-        let version = if self.protocol == TxnProtocol::V2 { 12 } else { 11 };
+        let version = if self.protocol == TxnProtocol::V2 {
+            12
+        } else {
+            11
+        };
         let leader = kafka::connect_to_leader(&self.cluster, self.topic, partition_index).await?;
-        let response = leader.send_version(&request, version, self.request_timeout).await?;
+        let response = leader
+            .send_version(&request, version, self.request_timeout)
+            .await?;
         check_error_code(response.responses[0].partition_responses[0].error_code)
     }
 
@@ -223,7 +249,11 @@ impl Producer {
             producer_epoch: self.epoch,
             committed: outcome == Outcome::Commit,
         };
-        let version = if self.protocol == TxnProtocol::V2 { 5 } else { 4 };
+        let version = if self.protocol == TxnProtocol::V2 {
+            5
+        } else {
+            4
+        };
         let attempt = || async {
             let response = self
                 .coordinator()
@@ -274,5 +304,7 @@ impl Producer {
 }
 
 fn is_fatal(error: &anyhow::Error) -> bool {
-    error.downcast_ref::<ErrorCode>().is_some_and(|code| !code.is_retriable())
+    error
+        .downcast_ref::<ErrorCode>()
+        .is_some_and(|code| !code.is_retriable())
 }

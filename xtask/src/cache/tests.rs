@@ -24,16 +24,26 @@ fn only_what_differs_is_written() {
     let changed = time("src/changed.rs");
     // A new content of the same length, in a file that claims to be older than the copy.
     fs::write(from.join("src/changed.rs"), "after.").unwrap();
-    let file = fs::File::options().write(true).open(from.join("src/changed.rs")).unwrap();
-    file.set_modified(SystemTime::UNIX_EPOCH + Duration::from_secs(1)).unwrap();
+    let file = fs::File::options()
+        .write(true)
+        .open(from.join("src/changed.rs"))
+        .unwrap();
+    file.set_modified(SystemTime::UNIX_EPOCH + Duration::from_secs(1))
+        .unwrap();
     fs::remove_dir_all(from.join("src/old")).unwrap();
     fs::write(from.join("src/old"), "now a file").unwrap();
     sync_tree(&from, &to).unwrap();
 
-    assert_eq!(fs::read_to_string(to.join("src/changed.rs")).unwrap(), "after.");
+    assert_eq!(
+        fs::read_to_string(to.join("src/changed.rs")).unwrap(),
+        "after."
+    );
     assert!(time("src/changed.rs") > changed);
     assert_eq!(time("src/same.rs"), same);
-    assert_eq!(fs::read_to_string(to.join("src/old")).unwrap(), "now a file");
+    assert_eq!(
+        fs::read_to_string(to.join("src/old")).unwrap(),
+        "now a file"
+    );
     assert!(!to.join("target").exists());
     fs::remove_dir_all(&scratch).unwrap();
 }

@@ -65,7 +65,9 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
         let mut value = || rest.next().with_context(|| format!("{name} needs a value"));
         let mut parse_number = || -> Result<u64> {
             let value = value()?;
-            value.parse().with_context(|| format!("{name} needs a number, not {value}"))
+            value
+                .parse()
+                .with_context(|| format!("{name} needs a number, not {value}"))
         };
         match name.as_str() {
             "--trials" => trials = parse_number()?,
@@ -73,7 +75,9 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
             "--seed" => seed = Some(parse_number()?),
             "--only" => {
                 let kind = value()?;
-                let suite = [LOG, COMPACTION].into_iter().find(|suite| suite.label == kind);
+                let suite = [LOG, COMPACTION]
+                    .into_iter()
+                    .find(|suite| suite.label == kind);
                 only_suite = Some(suite.with_context(|| format!("no trials of {kind}\n\n{HELP}"))?);
             }
             "--help" | "-h" => {
@@ -88,19 +92,29 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
     }
     if let Some(seed) = seed {
         let passed = only_suite.unwrap_or(LOG).replay(seed)?;
-        return Ok(if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE });
+        return Ok(if passed {
+            ExitCode::SUCCESS
+        } else {
+            ExitCode::FAILURE
+        });
     }
     if let Some(kind) = only_suite {
         let report = kind.run_trials(trials, first_seed)?;
-        return Ok(if report.is_some() { ExitCode::SUCCESS } else { ExitCode::FAILURE });
+        return Ok(if report.is_some() {
+            ExitCode::SUCCESS
+        } else {
+            ExitCode::FAILURE
+        });
     }
 
     let mut results = Map::new();
     let mut caught_bugs = Vec::new();
     for kind in [LOG, COMPACTION] {
         let (passed, lines) = run_cargo_test(&kind.cargo_args(), "planted_bugs", &[])?;
-        let suite_bugs: Vec<Value> =
-            lines.iter().filter_map(|line| parse_caught_bug(line)).collect();
+        let suite_bugs: Vec<Value> = lines
+            .iter()
+            .filter_map(|line| parse_caught_bug(line))
+            .collect();
         if !passed || suite_bugs.is_empty() {
             bail!("the trials did not catch a planted bug, so they would prove nothing");
         }
@@ -117,7 +131,9 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
 
     let metadata_args = ["test", "--quiet", "--package", "walser-metadata", "--lib"];
     let (passed, lines) = run_cargo_test(&metadata_args, "quorum::tests::crash", &[])?;
-    let crashes = lines.iter().filter_map(|line| line.split_once(" crashes over "));
+    let crashes = lines
+        .iter()
+        .filter_map(|line| line.split_once(" crashes over "));
     // Dots of the test runner may stand before the number.
     let counts = crashes.map(|(count, _)| count.trim_start_matches('.').trim().parse::<u64>());
     let crashes: u64 = counts.filter_map(std::result::Result::ok).sum();
@@ -131,7 +147,15 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
 
 impl TrialSuite {
     fn cargo_args(self) -> [&'static str; 7] {
-        ["test", "--release", "--quiet", "--package", "walser-log", "--test", self.test_binary]
+        [
+            "test",
+            "--release",
+            "--quiet",
+            "--package",
+            "walser-log",
+            "--test",
+            self.test_binary,
+        ]
     }
 
     /// Runs the trial of one seed, and returns whether it has passed.
@@ -146,11 +170,16 @@ impl TrialSuite {
 
     /// Runs `trials` crash trials with consecutive seeds. Returns the JSON report that the test prints, or `None` if a trial failed.
     fn run_trials(self, trials: u64, first_seed: u64) -> Result<Option<Value>> {
-        println!("-- {trials} trials of {}, starting with seed {first_seed}", self.label);
+        println!(
+            "-- {trials} trials of {}, starting with seed {first_seed}",
+            self.label
+        );
         let trials_variable = format!("{}_TRIALS", self.env_prefix);
         let from_variable = format!("{}_FROM", self.env_prefix);
-        let env_vars =
-            [(&*trials_variable, &*trials.to_string()), (&from_variable, &first_seed.to_string())];
+        let env_vars = [
+            (&*trials_variable, &*trials.to_string()),
+            (&from_variable, &first_seed.to_string()),
+        ];
         let (passed, lines) = run_cargo_test(&self.cargo_args(), self.test_filter, &env_vars)?;
 
         if !passed {
@@ -162,13 +191,17 @@ impl TrialSuite {
         }
 
         let report = lines.iter().find_map(|line| line.strip_prefix("REPORT "));
-        Ok(Some(serde_json::from_str(report.context("the trials printed no report")?)?))
+        Ok(Some(serde_json::from_str(
+            report.context("the trials printed no report")?,
+        )?))
     }
 }
 
 /// Parses a test's line `planted: NAME; noticed by trial N: WHY`, which says that a deliberate bug was caught.
 fn parse_caught_bug(line: &str) -> Option<Value> {
-    let (name, rest) = line.strip_prefix("planted: ")?.split_once("; noticed by trial ")?;
+    let (name, rest) = line
+        .strip_prefix("planted: ")?
+        .split_once("; noticed by trial ")?;
     let (trial, _) = rest.split_once(": ")?;
     Some(json!({ "bug": name, "noticed by trial": trial.parse::<u64>().ok()? }))
 }

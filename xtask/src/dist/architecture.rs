@@ -25,28 +25,41 @@ impl Architecture {
         Architecture {
             name: "x86_64",
             debian_name: "amd64",
-            compiler: Program { name: "x86_64-linux-gnu-gcc", package: "gcc-x86-64-linux-gnu" },
+            compiler: Program {
+                name: "x86_64-linux-gnu-gcc",
+                package: "gcc-x86-64-linux-gnu",
+            },
             library: Program {
                 name: "/usr/x86_64-linux-gnu/lib/libc.a",
                 package: "libc6-dev-amd64-cross",
             },
-            emulator: Program { name: "qemu-x86_64", package: "qemu-user" },
+            emulator: Program {
+                name: "qemu-x86_64",
+                package: "qemu-user",
+            },
         },
         Architecture {
             name: "aarch64",
             debian_name: "arm64",
-            compiler: Program { name: "aarch64-linux-gnu-gcc", package: "gcc-aarch64-linux-gnu" },
+            compiler: Program {
+                name: "aarch64-linux-gnu-gcc",
+                package: "gcc-aarch64-linux-gnu",
+            },
             library: Program {
                 name: "/usr/aarch64-linux-gnu/lib/libc.a",
                 package: "libc6-dev-arm64-cross",
             },
-            emulator: Program { name: "qemu-aarch64", package: "qemu-user" },
+            emulator: Program {
+                name: "qemu-aarch64",
+                package: "qemu-user",
+            },
         },
     ];
 
     pub(crate) fn from_name(name: &str) -> Result<Architecture> {
-        let architecture =
-            Architecture::ALL.into_iter().find(|architecture| architecture.name == name);
+        let architecture = Architecture::ALL
+            .into_iter()
+            .find(|architecture| architecture.name == name);
         architecture
             .with_context(|| format!("there is no build for {name}, only for x86_64 and aarch64"))
     }
@@ -62,7 +75,9 @@ impl Architecture {
 
     /// Installs the compiler, C library and emulator for a cross build. Does nothing for this machine's architecture.
     pub(crate) fn install_cross_tools(self) -> Result<()> {
-        let Some(target) = self.cross_target() else { return Ok(()) };
+        let Some(target) = self.cross_target() else {
+            return Ok(());
+        };
         let library = capture_stdout(Command::new("rustc").args([
             "--print",
             "target-libdir",
@@ -92,10 +107,9 @@ impl Architecture {
 
     /// A command for one of GNU's binutils for this architecture, such as `strip`.
     pub(super) fn binutils_command(self, name: &str) -> Command {
-        Command::new(
-            self.cross_target()
-                .map_or(name.to_owned(), |_| format!("{}-linux-gnu-{name}", self.name)),
-        )
+        Command::new(self.cross_target().map_or(name.to_owned(), |_| {
+            format!("{}-linux-gnu-{name}", self.name)
+        }))
     }
 
     /// A command that runs a binary of this architecture, under QEMU if it is not this machine's.

@@ -8,8 +8,12 @@ use anyhow::{Context, Result, ensure};
 use super::record::PAGE;
 use crate::python::BINARY_VARIABLE;
 
-const WRITTEN_BY_CHECKS: [&str; 4] =
-    [PAGE, "docs/results", "docs/compatibility.md", "docs/contract.md"];
+const WRITTEN_BY_CHECKS: [&str; 4] = [
+    PAGE,
+    "docs/results",
+    "docs/compatibility.md",
+    "docs/contract.md",
+];
 
 /// The current commit, with a `+` if there are uncommitted changes or `XTASK_BINARY` names another broker.
 pub(super) fn current_commit(root: &Path) -> Result<String> {
@@ -41,7 +45,13 @@ fn git(root: &Path) -> Command {
 }
 
 fn output(command: &mut Command) -> Result<String> {
-    let result = command.output().with_context(|| format!("cannot start {command:?}"))?;
-    ensure!(result.status.success(), "{command:?}: {}", String::from_utf8_lossy(&result.stderr));
+    let result = command
+        .output()
+        .with_context(|| format!("cannot start {command:?}"))?;
+    ensure!(
+        result.status.success(),
+        "{command:?}: {}",
+        String::from_utf8_lossy(&result.stderr)
+    );
     Ok(String::from_utf8_lossy(&result.stdout).trim().to_owned())
 }

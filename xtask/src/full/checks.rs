@@ -490,11 +490,16 @@ fn run_replication_schedules(count: u32) -> Result<ExitCode> {
     test.args(split_args(
         "test --quiet --lib --release --package walser-replication machine::simulation::schedules",
     ));
-    let output = test.env("REPLICATION_SCHEDULES", count.to_string()).output()?;
+    let output = test
+        .env("REPLICATION_SCHEDULES", count.to_string())
+        .output()?;
     let text = [output.stdout, output.stderr].concat();
     let text = String::from_utf8_lossy(&text);
     // A filter that matches no test succeeds too.
-    ensure!(output.status.success() && text.contains(" 1 passed"), "{text}");
+    ensure!(
+        output.status.success() && text.contains(" 1 passed"),
+        "{text}"
+    );
     Ok(ExitCode::SUCCESS)
 }
 
@@ -511,7 +516,10 @@ fn lint_feature_sets(feature_sets: &[&str]) -> Result<ExitCode> {
             "-D",
             "warnings",
         ];
-        ensure!(cargo(&lint)? == ExitCode::SUCCESS, "the build with only '{features}' fails");
+        ensure!(
+            cargo(&lint)? == ExitCode::SUCCESS,
+            "the build with only '{features}' fails"
+        );
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -52,7 +52,11 @@ pub(super) fn read(root: &Path) -> Result<Runs> {
 #[expect(clippy::disallowed_methods, reason = "automation, not the broker")]
 pub(super) fn add(root: &Path, checks: &[&str], name: &str, run: Run) -> Result<()> {
     let path = root.join(PAGE);
-    let lock_file = OpenOptions::new().create(true).append(true).open(&path).context(PAGE)?;
+    let lock_file = OpenOptions::new()
+        .create(true)
+        .append(true)
+        .open(&path)
+        .context(PAGE)?;
     lock_file.lock()?;
 
     let mut runs = read(root)?;
@@ -63,20 +67,35 @@ pub(super) fn add(root: &Path, checks: &[&str], name: &str, run: Run) -> Result<
 pub(super) fn passed_commit(runs: &Runs, name: &str) -> Result<String> {
     let run = runs.get(name).filter(|run| run.passed);
     let run = run.with_context(|| format!("{name} has not passed"))?;
-    ensure!(!run.commit.ends_with('+'), "{name} did not run on a clean commit");
+    ensure!(
+        !run.commit.ends_with('+'),
+        "{name} did not run on a clean commit"
+    );
     Ok(run.commit.clone())
 }
 
 /// Parses the Markdown table of `docs/checks.md` into the last run of each check.
 fn parse(text: &str) -> Result<Runs> {
     let mut runs = Runs::new();
-    let rows = text.lines().map(str::trim).skip_while(|line| !line.starts_with('|')).skip(2);
+    let rows = text
+        .lines()
+        .map(str::trim)
+        .skip_while(|line| !line.starts_with('|'))
+        .skip(2);
     for row in rows.filter(|row| !row.is_empty()) {
         let invalid_row = || format!("{PAGE} has a wrong row; correct or delete it: {row}");
         let cells: Vec<&str> = row.split('|').map(str::trim).collect();
         match cells[..] {
             ["", _, NOT_RUN, ..] => {}
-            ["", name, verdict @ ("passed" | "FAILED"), commit, ended, seconds, ""] => {
+            [
+                "",
+                name,
+                verdict @ ("passed" | "FAILED"),
+                commit,
+                ended,
+                seconds,
+                "",
+            ] => {
                 let run = Run {
                     passed: verdict == "passed",
                     commit: commit.to_owned(),
@@ -96,7 +115,12 @@ fn render(checks: &[&str], runs: &Runs) -> String {
     let mut text = PAGE_HEADER.to_owned();
     for &name in checks {
         text += &match runs.get(name) {
-            Some(Run { passed, commit, ended_at: ended, seconds }) => {
+            Some(Run {
+                passed,
+                commit,
+                ended_at: ended,
+                seconds,
+            }) => {
                 let verdict = if *passed { "passed" } else { "FAILED" };
                 format!("| {name} | {verdict} | {commit} | {ended} | {seconds} |\n")
             }

@@ -26,14 +26,20 @@ pub(super) fn overdue<'a>(
     is_current: impl Fn(&str) -> bool,
 ) -> Vec<&'a str> {
     let mut due = checks.to_vec();
-    due.retain(|&name| !runs.get(name).is_some_and(|run| run.passed && is_current(&run.commit)));
+    due.retain(|&name| {
+        !runs
+            .get(name)
+            .is_some_and(|run| run.passed && is_current(&run.commit))
+    });
     due.sort_by_key(|&name| runs.get(name).map(|run| &run.ended_at));
     due
 }
 
 /// How long a check will probably take. A run that failed may have ended early.
 pub(super) fn expected_duration(name: &str, runs: &Runs) -> Duration {
-    let long_check = LONG_MINUTES.iter().find(|(long_check, _)| *long_check == name);
+    let long_check = LONG_MINUTES
+        .iter()
+        .find(|(long_check, _)| *long_check == name);
     let default_seconds = 60 * long_check.map_or(UNKNOWN_MINUTES, |(_, minutes)| *minutes);
 
     Duration::from_secs(match runs.get(name) {

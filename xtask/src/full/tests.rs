@@ -36,8 +36,10 @@ fn a_failure_is_recorded_only_if_its_check_has_begun() {
         "init -q",
         "-c user.name=test -c user.email= commit -q --no-gpg-sign --allow-empty -m first",
     ] {
-        let git =
-            std::process::Command::new("git").args(split_args(line)).current_dir(&root).status();
+        let git = std::process::Command::new("git")
+            .args(split_args(line))
+            .current_dir(&root)
+            .status();
         assert!(git.unwrap().success());
     }
     let fails = Step {
@@ -46,7 +48,11 @@ fn a_failure_is_recorded_only_if_its_check_has_begun() {
         required_programs: &[],
         run: || Ok(ExitCode::FAILURE),
     };
-    let unbuilt = Step { name: "tidy", run: || None.context(steps::NotBegun), ..fails };
+    let unbuilt = Step {
+        name: "tidy",
+        run: || None.context(steps::NotBegun),
+        ..fails
+    };
 
     for step in [fails, unbuilt] {
         assert!(!run_and_record(&root, &step).unwrap().passed);
@@ -54,7 +60,10 @@ fn a_failure_is_recorded_only_if_its_check_has_begun() {
 
     let runs = record::read(&root).unwrap();
     assert_eq!(Vec::from_iter(runs.keys()), ["fmt"]);
-    assert!(checkout::matches_commit(&root, &runs["fmt"].commit), "the page is no change");
+    assert!(
+        checkout::matches_commit(&root, &runs["fmt"].commit),
+        "the page is no change"
+    );
     std::fs::write(root.join("new.rs"), "").unwrap();
     assert!(checkout::current_commit(&root).unwrap().ends_with('+'));
     std::fs::remove_dir_all(root).unwrap();

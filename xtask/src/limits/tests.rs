@@ -21,7 +21,10 @@ fn values_have_their_units() {
         let source = format!(
             "const BASE: usize = 4 << 20; // internal\n/// One.\n/// Two.\n/// RabbitMQ: 7.\npub const {constant};"
         );
-        assert_eq!(own_rows(&source).unwrap(), format!("| One. Two. | {expected} | 7 |\n"));
+        assert_eq!(
+            own_rows(&source).unwrap(),
+            format!("| One. Two. | {expected} | 7 |\n")
+        );
     }
 }
 
@@ -30,8 +33,14 @@ fn a_constant_that_cannot_get_a_row_is_found() {
     for (source, complaint) in [
         ("/// Links.\npub(crate) const A: u32 = 1;", "A needs a line"),
         ("/// Links.\nconst A: u32 =\n    1;", "A needs a line"),
-        ("/// RabbitMQ: 7.\nconst A: u32 = 1;", "A needs a doc comment"),
-        ("/// Links.\n/// RabbitMQ: 7.\nconst A: u32 = 4 / 2;", "cannot compute A"),
+        (
+            "/// RabbitMQ: 7.\nconst A: u32 = 1;",
+            "A needs a doc comment",
+        ),
+        (
+            "/// Links.\n/// RabbitMQ: 7.\nconst A: u32 = 4 / 2;",
+            "cannot compute A",
+        ),
     ] {
         let error = own_rows(source).unwrap_err().to_string();
         assert!(error.contains(complaint), "{source}: {error}");
@@ -42,12 +51,21 @@ fn a_constant_that_cannot_get_a_row_is_found() {
 fn a_shared_file_gives_only_the_rows_of_the_peer() {
     let source =
         "/// A.\n/// Kafka: 1.\n/// RabbitMQ: 2.\nconst A: u8 = 3;\n/// B.\nconst B: u8 = 4;";
-    assert_eq!(render_rows(source, Some("Kafka"), FileKind::Shared).unwrap(), "| A. | 3 | 1 |\n");
-    assert_eq!(render_rows(source, Some("Mosquitto"), FileKind::Shared).unwrap(), "");
+    assert_eq!(
+        render_rows(source, Some("Kafka"), FileKind::Shared).unwrap(),
+        "| A. | 3 | 1 |\n"
+    );
+    assert_eq!(
+        render_rows(source, Some("Mosquitto"), FileKind::Shared).unwrap(),
+        ""
+    );
 }
 
 #[test]
 fn a_protocol_without_a_table_is_found() {
-    let files = ["crates/protocols/mqtt/src/limits.rs", "crates/protocols/new/src/limits.rs"];
+    let files = [
+        "crates/protocols/mqtt/src/limits.rs",
+        "crates/protocols/new/src/limits.rs",
+    ];
     assert_eq!(files_without_table(&files.map(str::to_owned)).len(), 1);
 }

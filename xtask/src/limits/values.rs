@@ -14,8 +14,13 @@ pub(super) struct Constant<'a> {
 type Units = &'static [(u64, &'static str)];
 
 const BYTES: Units = &[(1 << 20, " MiB"), (1 << 10, " KiB"), (1, " bytes")];
-const MILLISECONDS: Units =
-    &[(86_400_000, " days"), (3_600_000, " h"), (60_000, " min"), (1_000, " s"), (1, " ms")];
+const MILLISECONDS: Units = &[
+    (86_400_000, " days"),
+    (3_600_000, " h"),
+    (60_000, " min"),
+    (1_000, " s"),
+    (1, " ms"),
+];
 const SECONDS: Units = &[(1, " s")];
 const COUNT: Units = &[(1, "")];
 

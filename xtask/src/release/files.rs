@@ -18,9 +18,17 @@ const NOTICES: &str = "NOTICES";
 
 /// For each shell: its file in the archive, and where Debian wants it.
 const COMPLETIONS: [(&str, &str, &str); 3] = [
-    ("bash", "walser.bash", "usr/share/bash-completion/completions/walser"),
+    (
+        "bash",
+        "walser.bash",
+        "usr/share/bash-completion/completions/walser",
+    ),
     ("zsh", "_walser", "usr/share/zsh/vendor-completions/_walser"),
-    ("fish", "walser.fish", "usr/share/fish/vendor_completions.d/walser.fish"),
+    (
+        "fish",
+        "walser.fish",
+        "usr/share/fish/vendor_completions.d/walser.fish",
+    ),
 ];
 
 pub(super) struct Release<'a> {
@@ -40,9 +48,13 @@ impl Release<'_> {
         self.build_debian_package(&unpacked)?;
         self.build_wheel(&unpacked)?;
         for file in ["LICENSE", NOTICES] {
-            copy(&unpacked.join(file), &self.dist.directory.join("rootfs").join(file))?;
+            copy(
+                &unpacked.join(file),
+                &self.dist.directory.join("rootfs").join(file),
+            )?;
         }
-        self.dist.save_image(&self.output_dir.join(format!("{name}-image.tar")), VERSION)
+        self.dist
+            .save_image(&self.output_dir.join(format!("{name}-image.tar")), VERSION)
     }
 
     /// Builds a reproducible `.tar.gz` with the binary, licences, systemd unit, man pages and shell completions. Returns the directory with its unpacked contents.
@@ -51,8 +63,14 @@ impl Release<'_> {
         let contents = stage.join(name);
         copy(&self.dist.binary, &contents.join("walser"))?;
         copy(&self.root.join("LICENSE"), &contents.join("LICENSE"))?;
-        write(&contents.join(NOTICES), &notices::render(self.root, self.architecture)?)?;
-        copy(&self.root.join("packaging/walser.service"), &contents.join("walser.service"))?;
+        write(
+            &contents.join(NOTICES),
+            &notices::render(self.root, self.architecture)?,
+        )?;
+        copy(
+            &self.root.join("packaging/walser.service"),
+            &contents.join("walser.service"),
+        )?;
 
         let walser = || self.architecture.command(&self.dist.binary);
         capture_stdout(walser().arg("man").arg(contents.join("man")))?;
@@ -64,7 +82,13 @@ impl Release<'_> {
         }
 
         let mut tar = Command::new("tar");
-        tar.args(["--sort=name", "--owner=0", "--group=0", "--numeric-owner", "--mode=go-w,a+rX"]);
+        tar.args([
+            "--sort=name",
+            "--owner=0",
+            "--group=0",
+            "--numeric-owner",
+            "--mode=go-w,a+rX",
+        ]);
         tar.arg(format!("--mtime=@{}", self.commit_time))
             .arg("-czf")
             .arg(self.output_dir.join(format!("{name}.tar.gz")));
@@ -77,8 +101,14 @@ impl Release<'_> {
         let stage = self.create_staging_dir("debian")?;
         let control_dir = self.root.join("packaging/debian");
         copy(&archive.join("walser"), &stage.join("usr/bin/walser"))?;
-        copy(&archive.join("LICENSE"), &stage.join("usr/share/doc/walser/copyright"))?;
-        copy(&archive.join(NOTICES), &stage.join("usr/share/doc/walser").join(NOTICES))?;
+        copy(
+            &archive.join("LICENSE"),
+            &stage.join("usr/share/doc/walser/copyright"),
+        )?;
+        copy(
+            &archive.join(NOTICES),
+            &stage.join("usr/share/doc/walser").join(NOTICES),
+        )?;
 
         let unit = fs::read_to_string(archive.join("walser.service"))?;
         write(
@@ -86,11 +116,18 @@ impl Release<'_> {
             &unit.replace("/usr/local/bin/", "/usr/bin/"),
         )?;
         for (_, file, install_path) in COMPLETIONS {
-            copy(&archive.join("completions").join(file), &stage.join(install_path))?;
+            copy(
+                &archive.join("completions").join(file),
+                &stage.join(install_path),
+            )?;
         }
 
         copy_files(&archive.join("man"), &stage.join("usr/share/man/man1"))?;
-        run_checked(Command::new("gzip").arg("-9nr").arg(stage.join("usr/share/man")))?;
+        run_checked(
+            Command::new("gzip")
+                .arg("-9nr")
+                .arg(stage.join("usr/share/man")),
+        )?;
         copy_files(&control_dir, &stage.join("DEBIAN"))?;
         let control = fs::read_to_string(control_dir.join("control"))?;
         let control = control
@@ -99,7 +136,9 @@ impl Release<'_> {
         write(&stage.join("DEBIAN/control"), &control)?;
         run_checked(Command::new("chmod").args(["-R", "go-w,a+rX"]).arg(&stage))?;
         let mut pack = Command::new("dpkg-deb");
-        pack.args(["--root-owner-group", "-Zgzip", "--build"]).arg(stage).arg(self.output_dir);
+        pack.args(["--root-owner-group", "-Zgzip", "--build"])
+            .arg(stage)
+            .arg(self.output_dir);
         capture_stdout(pack.env("SOURCE_DATE_EPOCH", self.commit_time)).map(drop)
     }
 
@@ -110,11 +149,16 @@ impl Release<'_> {
         run_checked(Command::new("python3").args(["-m", "venv"]).arg(&venv))?;
 
         let mut pip = Command::new(venv.join("bin/pip"));
-        capture_stdout(pip.args(["install", "-r"]).arg(project.join("requirements.txt")))?;
+        capture_stdout(
+            pip.args(["install", "-r"])
+                .arg(project.join("requirements.txt")),
+        )?;
 
         let mut pack = Command::new(venv.join("bin/python"));
         pack.arg(project.join("pack_wheel.py"));
-        pack.arg(archive).arg(self.architecture.name).arg(self.output_dir);
+        pack.arg(archive)
+            .arg(self.architecture.name)
+            .arg(self.output_dir);
         capture_stdout(pack.env("SOURCE_DATE_EPOCH", self.commit_time)).map(drop)
     }
 
@@ -127,8 +171,9 @@ impl Release<'_> {
 
 /// Writes `SHA256SUMS` for the files of a directory, and returns its text.
 pub(super) fn write_checksums(directory: &Path) -> Result<String> {
-    let mut names =
-        fs::read_dir(directory)?.map(|entry| Ok(entry?.file_name())).collect::<Result<Vec<_>>>()?;
+    let mut names = fs::read_dir(directory)?
+        .map(|entry| Ok(entry?.file_name()))
+        .collect::<Result<Vec<_>>>()?;
     names.sort();
     let sums = capture_stdout(Command::new("sha256sum").args(names).current_dir(directory))?;
     write(&directory.join("SHA256SUMS"), &sums).map(|()| sums)
@@ -148,7 +193,9 @@ fn write(path: &Path, text: &str) -> Result<()> {
 
 fn copy(from: &Path, to: &Path) -> Result<()> {
     to.parent().map_or(Ok(()), fs::create_dir_all)?;
-    fs::copy(from, to).map(drop).with_context(|| from.display().to_string())
+    fs::copy(from, to)
+        .map(drop)
+        .with_context(|| from.display().to_string())
 }
 
 /// Copies the files of a directory, without its subdirectories.

@@ -31,19 +31,25 @@ pub(super) fn render(root: &Path, architecture: Architecture) -> Result<String> 
     let cargo = |arguments: &str| {
         let mut cargo = Command::new("cargo");
         capture_stdout(
-            cargo.args(arguments.split(' ')).args([&target, "--locked"]).current_dir(root),
+            cargo
+                .args(arguments.split(' '))
+                .args([&target, "--locked"])
+                .current_dir(root),
         )
     };
     let tree = cargo("tree --package walser --edges normal,no-proc-macro --prefix none --target")?;
     let linked = BTreeSet::from_iter(
-        tree.lines().map(|line| Vec::from_iter(line.split(' ').take(2)).join(" ")),
+        tree.lines()
+            .map(|line| Vec::from_iter(line.split(' ').take(2)).join(" ")),
     );
     let metadata: Value =
         serde_json::from_str(&cargo("metadata --format-version 1 --filter-platform")?)?;
     let mut notices = format!("{OPENING}\n");
     let mut crates_by_text = BTreeMap::<String, Vec<String>>::new();
-    crates_by_text
-        .insert(fs::read_to_string(LGPL).context(LGPL)?, vec!["The GNU C Library".to_owned()]);
+    crates_by_text.insert(
+        fs::read_to_string(LGPL).context(LGPL)?,
+        vec!["The GNU C Library".to_owned()],
+    );
 
     for package in metadata["packages"].as_array().context("the packages")? {
         let field = |name: &str| package[name].as_str().unwrap_or_default();
@@ -54,8 +60,11 @@ pub(super) fn render(root: &Path, architecture: Architecture) -> Result<String> 
         }
 
         writeln!(notices, "{name}: {}", field("license"))?;
-        for file in licence_files(Path::new(field("manifest_path")).parent().context("a folder")?)?
-        {
+        for file in licence_files(
+            Path::new(field("manifest_path"))
+                .parent()
+                .context("a folder")?,
+        )? {
             let text = String::from_utf8_lossy(&fs::read(file)?).into_owned();
             crates_by_text.entry(text).or_default().push(name.clone());
         }
@@ -75,7 +84,10 @@ fn licence_files(directory: &Path) -> Result<Vec<PathBuf>> {
         let name = entry.file_name().to_string_lossy().to_uppercase();
         if entry.file_type()?.is_dir() {
             paths.extend(licence_files(&entry.path())?);
-        } else if LICENCE_FILE_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) {
+        } else if LICENCE_FILE_PREFIXES
+            .iter()
+            .any(|prefix| name.starts_with(prefix))
+        {
             paths.push(entry.path());
         }
     }

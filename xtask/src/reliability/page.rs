@@ -5,7 +5,9 @@ use serde_json::Value;
 
 /// Formats the value at a JSON pointer. An integer gets thousands separators.
 fn format_value_at(results: &Value, pointer: &str) -> Result<String> {
-    let value = results.pointer(pointer).with_context(|| format!("no figure {pointer}"))?;
+    let value = results
+        .pointer(pointer)
+        .with_context(|| format!("no figure {pointer}"))?;
     Ok(match value {
         Value::Number(number) if number.is_u64() => {
             with_thousands_separators(number.as_u64().unwrap_or(0))
@@ -48,7 +50,9 @@ pub(super) fn render(results: &Value) -> Result<String> {
     let mut page = String::new();
     let mut rest = TEMPLATE;
     while let Some((before, after)) = rest.split_once("{/") {
-        let (pointer, after) = after.split_once('}').context("an open brace in the template")?;
+        let (pointer, after) = after
+            .split_once('}')
+            .context("an open brace in the template")?;
         page.push_str(before);
         page.push_str(&format_value_at(results, &format!("/{pointer}"))?);
         rest = after;

@@ -12,7 +12,12 @@ fn a_failed_check_fails_the_run_and_stops_it_only_if_told() {
         RAN.fetch_add(1, Relaxed);
         Ok(ExitCode::SUCCESS)
     }
-    let good = Step { name: "good", description: "", required_programs: &[], run: passes };
+    let good = Step {
+        name: "good",
+        description: "",
+        required_programs: &[],
+        run: passes,
+    };
     let code = Step {
         name: "code",
         description: "",
@@ -27,7 +32,9 @@ fn a_failed_check_fails_the_run_and_stops_it_only_if_told() {
     };
     let steps = [&good, &code, &error, &good];
 
-    let said = summarize(&steps.map(run_one), 4).expect_err("two have failed").to_string();
+    let said = summarize(&steps.map(run_one), 4)
+        .expect_err("two have failed")
+        .to_string();
     assert_eq!(said, "failed: code, error");
     assert_eq!(RAN.swap(0, Relaxed), 2);
 

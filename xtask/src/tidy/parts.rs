@@ -46,7 +46,9 @@ const PROTOCOLS: [&str; 6] = ["amqp", "mqtt", "nats", "rocketmq", "stomp", "ledg
 /// Takes the path and the text of every source file.
 pub(super) fn check(sources: &[(String, String)]) -> Vec<String> {
     let mut problems = Vec::new();
-    let crates = sources.iter().filter_map(|(file, _)| Some(file.split_once("/src/")?.0));
+    let crates = sources
+        .iter()
+        .filter_map(|(file, _)| Some(file.split_once("/src/")?.0));
     for crate_dir in
         BTreeSet::from_iter(crates.filter(|directory| directory.starts_with("crates/")))
     {
@@ -71,8 +73,9 @@ pub(super) fn check(sources: &[(String, String)]) -> Vec<String> {
         }
     }
 
-    for (file, text) in
-        sources.iter().filter(|source| source.0.starts_with("crates/edge/gateway/src/"))
+    for (file, text) in sources
+        .iter()
+        .filter(|source| source.0.starts_with("crates/edge/gateway/src/"))
     {
         let code = strip_to_code(text).to_lowercase();
         let named_protocols = PROTOCOLS.iter().filter(|protocol| code.contains(*protocol));
@@ -99,8 +102,9 @@ pub(super) fn check(sources: &[(String, String)]) -> Vec<String> {
             parts.next() == Some(name)
         };
 
-        for name in
-            forbidden.iter().filter(|name| rust_paths(&code).any(|path| is_named(path, name)))
+        for name in forbidden
+            .iter()
+            .filter(|name| rust_paths(&code).any(|path| is_named(path, name)))
         {
             problems.push(format!(
                 "{file} uses {name}; give it the part that it needs, or an operation of the gateway"
@@ -113,9 +117,13 @@ pub(super) fn check(sources: &[(String, String)]) -> Vec<String> {
 /// Whether `file` serves clients' connections, and so must reach the cluster only through permission checks.
 /// That holds for the HTTP crate, and for each protocol or application but Kafka, except for its modules in `WITH_DRIVER`.
 fn serves_connections(file: &str) -> bool {
-    let Some((crate_dir, relative_path)) = file.split_once("/src/") else { return false };
+    let Some((crate_dir, relative_path)) = file.split_once("/src/") else {
+        return false;
+    };
     let is_protocol = ["crates/protocols/", "crates/apps/"].iter().any(|parent| {
-        crate_dir.strip_prefix(parent).is_some_and(|name| name != "kafka" && !name.contains('/'))
+        crate_dir
+            .strip_prefix(parent)
+            .is_some_and(|name| name != "kafka" && !name.contains('/'))
     });
     let top_module = relative_path.split('/').next().unwrap_or_default();
     let may_use_driver = WITH_DRIVER
@@ -126,14 +134,20 @@ fn serves_connections(file: &str) -> bool {
 
 /// `queues/load.rs` is `queues::load`, and the root is empty.
 fn module_path(file: &str) -> String {
-    file.trim_end_matches(".rs").trim_start_matches("lib").replace('/', "::")
+    file.trim_end_matches(".rs")
+        .trim_start_matches("lib")
+        .replace('/', "::")
 }
 
 /// Source text without comments, string literals and the test module.
 fn strip_to_code(text: &str) -> String {
     let text = text.split(")]\nmod tests {").next().unwrap_or_default();
-    let lines = text.lines().filter(|line| !line.trim_start().starts_with("//"));
-    lines.flat_map(|line| line.split('"').step_by(2).chain(["\n"])).collect()
+    let lines = text
+        .lines()
+        .filter(|line| !line.trim_start().starts_with("//"));
+    lines
+        .flat_map(|line| line.split('"').step_by(2).chain(["\n"]))
+        .collect()
 }
 
 fn rust_paths(code: &str) -> impl Iterator<Item = &str> {
@@ -159,25 +173,32 @@ fn expand_import_groups(code: &str) -> String {
 fn import_graph(files: &BTreeMap<String, String>) -> BTreeMap<&str, BTreeSet<&str>> {
     let imports_of = |importer: &str, code: &str| {
         let code = expand_import_groups(code);
-        let targets = rust_paths(&code).filter(|path| path.contains("::")).filter_map(|path| {
-            let mut parts: Vec<&str> =
-                importer.split("::").filter(|segment| !segment.is_empty()).collect();
-            for (index, part) in path.split("::").enumerate() {
-                match part {
-                    "crate" => parts.clear(),
-                    "super" => drop(parts.pop()),
-                    "self" => {}
-                    // A child can be named without `self`.
-                    _ if index == 0 && !files.contains_key(&format!("{importer}::{part}")) => {
-                        return None;
+        let targets = rust_paths(&code)
+            .filter(|path| path.contains("::"))
+            .filter_map(|path| {
+                let mut parts: Vec<&str> = importer
+                    .split("::")
+                    .filter(|segment| !segment.is_empty())
+                    .collect();
+                for (index, part) in path.split("::").enumerate() {
+                    match part {
+                        "crate" => parts.clear(),
+                        "super" => drop(parts.pop()),
+                        "self" => {}
+                        // A child can be named without `self`.
+                        _ if index == 0 && !files.contains_key(&format!("{importer}::{part}")) => {
+                            return None;
+                        }
+                        _ => parts.push(part),
                     }
-                    _ => parts.push(part),
                 }
-            }
 
-            let module_with_prefix = |len| files.get_key_value(&parts[..len].join("::"));
-            (0..=parts.len()).rev().find_map(module_with_prefix).map(|entry| entry.0.as_str())
-        });
+                let module_with_prefix = |len| files.get_key_value(&parts[..len].join("::"));
+                (0..=parts.len())
+                    .rev()
+                    .find_map(module_with_prefix)
+                    .map(|entry| entry.0.as_str())
+            });
 
         let mut targets: BTreeSet<&str> = targets.filter(|target| *target != importer).collect();
         // The root imports everything, so an import from it closes a cycle.
@@ -189,7 +210,10 @@ fn import_graph(files: &BTreeMap<String, String>) -> BTreeMap<&str, BTreeSet<&st
         );
         targets
     };
-    files.iter().map(|(importer, code)| (importer.as_str(), imports_of(importer, code))).collect()
+    files
+        .iter()
+        .map(|(importer, code)| (importer.as_str(), imports_of(importer, code)))
+        .collect()
 }
 
 /// Merges each module of an import graph into its top-level module, and drops the imports within one.
@@ -200,7 +224,10 @@ fn merge_submodules<'a>(
     let mut merged: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
     for (importer, targets) in imports {
         merged.entry(top_module(importer)).or_default().extend(
-            targets.into_iter().map(top_module).filter(|target| *target != top_module(importer)),
+            targets
+                .into_iter()
+                .map(top_module)
+                .filter(|target| *target != top_module(importer)),
         );
     }
     merged
@@ -220,8 +247,10 @@ fn find_cycle<'a>(imports: &BTreeMap<&'a str, BTreeSet<&'a str>>) -> Option<Vec<
 
     let mut path = vec![*remaining.keys().next_back()?];
     loop {
-        let next =
-            *remaining.get(path.last()?)?.iter().find(|target| remaining.contains_key(*target))?;
+        let next = *remaining
+            .get(path.last()?)?
+            .iter()
+            .find(|target| remaining.contains_key(*target))?;
         let earlier_index = path.iter().position(|module| *module == next);
         path.push(next);
         if let Some(cycle_start) = earlier_index {
@@ -233,8 +262,10 @@ fn find_cycle<'a>(imports: &BTreeMap<&'a str, BTreeSet<&'a str>>) -> Option<Vec<
 #[cfg(test)]
 mod tests {
     fn check(files: &[(&str, &str)]) -> String {
-        let sources: Vec<_> =
-            files.iter().map(|(file, text)| (format!("crates/{file}"), text.to_string())).collect();
+        let sources: Vec<_> = files
+            .iter()
+            .map(|(file, text)| (format!("crates/{file}"), text.to_string()))
+            .collect();
         super::check(&sources).join("\n")
     }
 
@@ -267,7 +298,10 @@ mod tests {
     #[test]
     fn a_way_around_the_gateway_is_found() {
         assert_eq!(
-            check(&[("protocols/mqtt/src/a.rs", "use broker::BrokerImage; Scope::Broker")]),
+            check(&[(
+                "protocols/mqtt/src/a.rs",
+                "use broker::BrokerImage; Scope::Broker"
+            )]),
             ""
         );
         assert!(

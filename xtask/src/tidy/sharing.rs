@@ -23,7 +23,11 @@ pub(super) fn check(root: &Path) -> Result<Vec<String>> {
     let workspace = cargo_tree(root, "--workspace")?;
     let mut problems = Vec::new();
     for build in BUILDS {
-        problems.extend(find_rebuilt_crates(build, &cargo_tree(root, build)?, &workspace));
+        problems.extend(find_rebuilt_crates(
+            build,
+            &cargo_tree(root, build)?,
+            &workspace,
+        ));
     }
     Ok(problems)
 }
@@ -38,16 +42,27 @@ pub(super) fn find_rebuilt_crates(build: &str, tree: &str, workspace: &str) -> V
 }
 
 fn crates(tree: &str) -> BTreeSet<&str> {
-    tree.lines().map(|line| line.trim_end_matches(" (*)")).collect()
+    tree.lines()
+        .map(|line| line.trim_end_matches(" (*)"))
+        .collect()
 }
 
 /// The output of `cargo tree` for these arguments: each crate of the build with its features.
 fn cargo_tree(root: &Path, arguments: &str) -> Result<String> {
     let output = Command::new("cargo")
-        .args(["tree", "--color=never", "--prefix=none", "--format={p} [{f}]"])
+        .args([
+            "tree",
+            "--color=never",
+            "--prefix=none",
+            "--format={p} [{f}]",
+        ])
         .args(arguments.split(' '))
         .current_dir(root)
         .output()?;
-    ensure!(output.status.success(), "cargo tree: {}", String::from_utf8_lossy(&output.stderr));
+    ensure!(
+        output.status.success(),
+        "cargo tree: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     Ok(String::from_utf8(output.stdout)?)
 }

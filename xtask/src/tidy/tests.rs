@@ -11,17 +11,27 @@ fn uses(pairs: &[(&str, &[&str])]) -> BTreeMap<String, BTreeSet<String>> {
     pairs
         .iter()
         .map(|(name, uses)| {
-            ((*name).to_owned(), uses.iter().map(|used| (*used).to_owned()).collect())
+            (
+                (*name).to_owned(),
+                uses.iter().map(|used| (*used).to_owned()).collect(),
+            )
         })
         .collect()
 }
 
 #[test]
 fn an_arrow_that_points_up_is_found() {
-    assert_eq!(check_layers(&uses(&[("log", &["env", "records"])])), Vec::<String>::new());
+    assert_eq!(
+        check_layers(&uses(&[("log", &["env", "records"])])),
+        Vec::<String>::new()
+    );
     assert_eq!(check_layers(&uses(&[("log", &["broker"])])).len(), 1);
     assert_eq!(check_layers(&uses(&[("kafka", &["log"])])).len(), 1);
-    assert_eq!(check_layers(&uses(&[("common", &[])])).len(), 1, "a crate without a row");
+    assert_eq!(
+        check_layers(&uses(&[("common", &[])])).len(),
+        1,
+        "a crate without a row"
+    );
 }
 
 #[test]
@@ -49,7 +59,10 @@ fn a_path_of_a_machine_is_found() {
 fn a_library_with_other_features_is_found() {
     let workspace = "bytes v1 [std]\ntokio v1 [rt,test-util]\n";
     assert!(sharing::find_rebuilt_crates("", "bytes v1 [std] (*)\n", workspace).is_empty());
-    assert_eq!(sharing::find_rebuilt_crates("", "tokio v1 [rt]\n", workspace).len(), 1);
+    assert_eq!(
+        sharing::find_rebuilt_crates("", "tokio v1 [rt]\n", workspace).len(),
+        1
+    );
 }
 
 #[test]
@@ -73,7 +86,10 @@ fn a_missing_command_is_found() {
     let ci = "cargo test --workspace\ncargo run --features dev -- quickstart --exit\n";
     assert!(check_readme_commands(both, ci).is_empty());
     assert_eq!(check_readme_commands("", ci).len(), 2);
-    assert_eq!(check_readme_commands(both, "cargo test --workspace").len(), 1);
+    assert_eq!(
+        check_readme_commands(both, "cargo test --workspace").len(),
+        1
+    );
 }
 
 #[test]
@@ -117,7 +133,10 @@ fn links_that_lead_nowhere_are_found() {
     let right =
         "[a](../../README.md) [b](README.md#part) [c](#part) [d](https://example.org/x) [e](..)";
     assert_eq!(check("docs/guide/README.md", right), Vec::<String>::new());
-    assert_eq!(check("README.md", "[guide](docs/guide) [gone](docs/gone.md)").len(), 1);
+    assert_eq!(
+        check("README.md", "[guide](docs/guide) [gone](docs/gone.md)").len(),
+        1
+    );
 }
 
 #[test]
@@ -125,8 +144,14 @@ fn a_protocol_or_an_internal_topic_without_a_way_is_found() {
     let problems = |protocol: &str, topic: &str| {
         let table = "A = \"__a\"\nUNUSED = \"__b\"\nclass Way\nWay(\"x\", \"mqtt\", (A,))";
         let sources = [
-            ("config/src/protocols.rs", format!("Protocol {{ name: \"{protocol}\" }}")),
-            ("metadata/src/internal.rs", format!("const X_TOPIC: &str = {topic};")),
+            (
+                "config/src/protocols.rs",
+                format!("Protocol {{ name: \"{protocol}\" }}"),
+            ),
+            (
+                "metadata/src/internal.rs",
+                format!("const X_TOPIC: &str = {topic};"),
+            ),
         ];
         let sources = sources.map(|(file, text)| (format!("crates/cluster/{file}"), text));
         super::ways::check(table, &sources).len()
@@ -136,5 +161,9 @@ fn a_protocol_or_an_internal_topic_without_a_way_is_found() {
     assert_eq!(problems("coap", "\"__a\""), 1);
     assert_eq!(problems("mqtt", "\"__b\""), 1, "no way uses it");
     assert_eq!(problems("mqtt", "\"__c\""), 1);
-    assert_eq!(problems("mqtt", "NAME"), 1, "a table in which the check finds nothing");
+    assert_eq!(
+        problems("mqtt", "NAME"),
+        1,
+        "a table in which the check finds nothing"
+    );
 }

@@ -11,11 +11,16 @@ pub(super) fn check(table: &str, sources: &[(String, String)]) -> Vec<String> {
     let (constants, ways) = table.split_once("\nclass Way").unwrap_or((table, ""));
     let mut problems = Vec::new();
     let mut declared_names = |file: &str, prefix: &str| {
-        let text = sources.iter().find(|source| source.0 == file).map_or("", |source| &source.1);
+        let text = sources
+            .iter()
+            .find(|source| source.0 == file)
+            .map_or("", |source| &source.1);
         // Tests make up protocols of their own.
         let names = literals_after(text.split("#[cfg(test)]").next().unwrap_or(text), prefix);
         if names.is_empty() {
-            problems.push(format!("{file} has no `{prefix}`; correct xtask/src/tidy/ways.rs"));
+            problems.push(format!(
+                "{file} has no `{prefix}`; correct xtask/src/tidy/ways.rs"
+            ));
         }
         names
     };
@@ -29,8 +34,9 @@ pub(super) fn check(table: &str, sources: &[(String, String)]) -> Vec<String> {
     }
 
     for topic in topics.iter().filter(|name| name.starts_with("__")) {
-        let constant =
-            constants.lines().find_map(|line| line.strip_suffix(&format!(" = \"{topic}\"")));
+        let constant = constants
+            .lines()
+            .find_map(|line| line.strip_suffix(&format!(" = \"{topic}\"")));
         if !constant.is_some_and(|constant| ways.contains(constant)) {
             problems.push(format!("the internal topic {topic} has no way in {TABLE}"));
         }

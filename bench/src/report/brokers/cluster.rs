@@ -50,7 +50,9 @@ pub(crate) fn start(
         nodes.push(node);
     }
 
-    nodes.iter_mut().try_for_each(BrokerProcess::wait_until_listening)?;
+    nodes
+        .iter_mut()
+        .try_for_each(BrokerProcess::wait_until_listening)?;
     // A node listens before it gets replicas. A topic of that moment would have no leader on it.
     let started_at = now();
     for node in &nodes {
@@ -77,14 +79,17 @@ pub(crate) fn spawn(
     count: usize,
 ) -> Result<BrokerProcess> {
     let address_setting = |key: &str, node| -> Result<(String, String)> {
-        Ok((key.to_owned(), format!("{HOST}:{}", assigned_ports(&node_dir(dir, node)?)?.0)))
+        Ok((
+            key.to_owned(),
+            format!("{HOST}:{}", assigned_ports(&node_dir(dir, node)?)?.0),
+        ))
     };
     let settings = match program {
         Program::Walser if node_index == 0 => Vec::new(),
         Program::Walser => vec![address_setting("cluster.join", 0)?],
-        Program::Floor if node_index == 0 => {
-            (1..count).map(|node| address_setting(FLOOR_FOLLOWER, node)).collect::<Result<_>>()?
-        }
+        Program::Floor if node_index == 0 => (1..count)
+            .map(|node| address_setting(FLOOR_FOLLOWER, node))
+            .collect::<Result<_>>()?,
         Program::Floor => vec![address_setting(FLOOR_LEADER, 0)?],
         Program::Kafka => kafka_settings(dir, node_index, count)?,
     };
@@ -94,7 +99,9 @@ pub(crate) fn spawn(
 /// Stops all nodes. Those of a cluster are killed, because the last ones of Kafka would wait for a
 /// quorum.
 pub(crate) fn stop(mut nodes: Vec<BrokerProcess>) -> Result<()> {
-    nodes.iter_mut().try_for_each(BrokerProcess::ensure_running)?;
+    nodes
+        .iter_mut()
+        .try_for_each(BrokerProcess::ensure_running)?;
     match nodes.pop() {
         Some(only) if nodes.is_empty() => only.stop(),
         _ => Ok(()),

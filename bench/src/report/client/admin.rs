@@ -25,7 +25,10 @@ const SET: i8 = 0;
 impl Client {
     /// The number of brokers that serve clients.
     pub(crate) fn broker_count(&mut self) -> Result<usize> {
-        let request = MetadataRequest { topics: Some(Vec::new()), ..MetadataRequest::default() };
+        let request = MetadataRequest {
+            topics: Some(Vec::new()),
+            ..MetadataRequest::default()
+        };
         Ok(self.call(METADATA_VERSION, &request)?.brokers.len())
     }
 
@@ -42,7 +45,10 @@ impl Client {
             ..CreatePartitionsRequest::default()
         };
         for response in self.call(CREATE_PARTITIONS_VERSION, &request)?.results {
-            let message = response.error_message.as_ref().map_or("", |text| text.as_str());
+            let message = response
+                .error_message
+                .as_ref()
+                .map_or("", |text| text.as_str());
             check_error_code(response.error_code, "create partitions")
                 .context(message.to_owned())?;
         }
@@ -70,10 +76,18 @@ impl Client {
             resource_name: Str::from(name),
             configs: vec![setting],
         };
-        let request =
-            IncrementalAlterConfigsRequest { resources: vec![resource], validate_only: false };
-        for response in self.call(INCREMENTAL_ALTER_CONFIGS_VERSION, &request)?.responses {
-            let message = response.error_message.as_ref().map_or("", |text| text.as_str());
+        let request = IncrementalAlterConfigsRequest {
+            resources: vec![resource],
+            validate_only: false,
+        };
+        for response in self
+            .call(INCREMENTAL_ALTER_CONFIGS_VERSION, &request)?
+            .responses
+        {
+            let message = response
+                .error_message
+                .as_ref()
+                .map_or("", |text| text.as_str());
             check_error_code(response.error_code, "alter configs").context(message.to_owned())?;
         }
         Ok(())
@@ -85,7 +99,11 @@ impl Client {
         let mut bytes = 0;
         for dir in self.call(DESCRIBE_LOG_DIRS_VERSION, &request)?.results {
             check_error_code(dir.error_code, "describe log dirs")?;
-            for topic in dir.topics.iter().filter(|topic| topic.name.as_str() == name) {
+            for topic in dir
+                .topics
+                .iter()
+                .filter(|topic| topic.name.as_str() == name)
+            {
                 for partition in &topic.partitions {
                     bytes += u64::try_from(partition.partition_size)?;
                 }

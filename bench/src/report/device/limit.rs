@@ -4,7 +4,10 @@
 //! There are two such limits. Files that are overwritten already have their blocks, on the disk
 //! and, if it is virtual, on its host. That is the most that a recycled journal can reach. For
 //! files that grow, such as the segments of a log, blocks must be allocated first.
-#![expect(clippy::disallowed_methods, reason = "the benchmark's own files, not a broker's")]
+#![expect(
+    clippy::disallowed_methods,
+    reason = "the benchmark's own files, not a broker's"
+)]
 
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
@@ -64,7 +67,11 @@ enum SyncScope {
 ///
 /// Each connection keeps a fixed number of requests in flight, so one sync can cover at most those. Within that limit, the best strategy counts: buffered or direct I/O, with one writer or several.
 pub(crate) fn measure_device_limits(dir: &Path, workload: &Workload) -> Result<DeviceLimits> {
-    let Mode::Produce { arrivals: Arrivals::Closed { window }, .. } = workload.mode else {
+    let Mode::Produce {
+        arrivals: Arrivals::Closed { window },
+        ..
+    } = workload.mode
+    else {
         bail!("the device limit is defined only for a closed window");
     };
 
@@ -100,7 +107,11 @@ impl DiskProbe {
             let mut gained = false;
             for direct in [false, true] {
                 gained |= self.try_strategy(
-                    WriteStrategy { mode, direct, sync_scope: SyncScope::Writers(writers) },
+                    WriteStrategy {
+                        mode,
+                        direct,
+                        sync_scope: SyncScope::Writers(writers),
+                    },
                     &mut best,
                 )?;
             }
@@ -112,13 +123,22 @@ impl DiskProbe {
 
         if mode == FileMode::Growing && self.in_flight > 1 {
             self.try_strategy(
-                WriteStrategy { mode, direct: false, sync_scope: SyncScope::FileSystem },
+                WriteStrategy {
+                    mode,
+                    direct: false,
+                    sync_scope: SyncScope::FileSystem,
+                },
                 &mut best,
             )?;
         }
 
-        let (trial_rate, Some(strategy)) = best else { bail!("no way to write works here") };
-        Ok(self.batch_rate(strategy, MEASUREMENT_TIME)?.unwrap_or(0.0).max(trial_rate))
+        let (trial_rate, Some(strategy)) = best else {
+            bail!("no way to write works here")
+        };
+        Ok(self
+            .batch_rate(strategy, MEASUREMENT_TIME)?
+            .unwrap_or(0.0)
+            .max(trial_rate))
     }
 
     /// Measures a strategy briefly. If it beats `best`, a rate with its strategy, replaces that and returns true.
@@ -127,7 +147,9 @@ impl DiskProbe {
         strategy: WriteStrategy,
         best: &mut (f64, Option<WriteStrategy>),
     ) -> Result<bool> {
-        let Some(batches) = self.batch_rate(strategy, TRIAL_TIME)? else { return Ok(false) };
+        let Some(batches) = self.batch_rate(strategy, TRIAL_TIME)? else {
+            return Ok(false);
+        };
         let is_better = batches > best.0;
         if is_better {
             *best = (batches, Some(strategy));
@@ -137,13 +159,18 @@ impl DiskProbe {
 
     /// Measures the durable batches per second with one write strategy. `None` if the file system does not support direct I/O.
     fn batch_rate(&self, strategy: WriteStrategy, time: Duration) -> Result<Option<f64>> {
-        let batches_in_flight = self.in_flight.min(GROUP_BYTES_MAX / self.batch_bytes).max(1);
+        let batches_in_flight = self
+            .in_flight
+            .min(GROUP_BYTES_MAX / self.batch_bytes)
+            .max(1);
         let (files, batches_per_write) = match strategy.sync_scope {
             SyncScope::Writers(writers) => (writers, (batches_in_flight / writers).max(1)),
             SyncScope::FileSystem => (batches_in_flight, 1),
         };
         let bytes = (batches_per_write * self.batch_bytes).next_multiple_of(PAGE_BYTES);
-        let Some(files) = self.open_files(strategy, files)? else { return Ok(None) };
+        let Some(files) = self.open_files(strategy, files)? else {
+            return Ok(None);
+        };
         let writes_per_second = match strategy.sync_scope {
             SyncScope::Writers(_) => sync_in_parallel(&files, bytes, strategy.mode, time)?,
             SyncScope::FileSystem => sync_with_syncfs(&files, bytes, time)? * to_f64(files.len()),
@@ -169,7 +196,11 @@ impl DiskProbe {
             options.custom_flags(i32::try_from(rustix::fs::OFlags::DIRECT.bits())?);
         }
 
-        let dir = if is_growing { self.growing_dir() } else { self.dir.clone() };
+        let dir = if is_growing {
+            self.growing_dir()
+        } else {
+            self.dir.clone()
+        };
         std::fs::create_dir_all(&dir)?;
         let mut opened = Vec::new();
         for index in 0..files {
@@ -196,7 +227,11 @@ impl DiskProbe {
 /// Writes and syncs all files concurrently, `bytes` at a time. Returns the total number of writes
 /// per second.
 fn sync_in_parallel(files: &[File], bytes: usize, mode: FileMode, time: Duration) -> Result<f64> {
-    let slots = if mode == FileMode::Growing { u64::MAX } else { JOURNAL_BYTES / bytes as u64 };
+    let slots = if mode == FileMode::Growing {
+        u64::MAX
+    } else {
+        JOURNAL_BYTES / bytes as u64
+    };
     std::thread::scope(|scope| {
         let work = |file: &File| {
             let memory = vec![2; bytes + PAGE_BYTES];
@@ -206,7 +241,10 @@ fn sync_in_parallel(files: &[File], bytes: usize, mode: FileMode, time: Duration
                 Ok(file.sync_data()?)
             })
         };
-        let running: Vec<_> = files.iter().map(|file| scope.spawn(move || work(file))).collect();
+        let running: Vec<_> = files
+            .iter()
+            .map(|file| scope.spawn(move || work(file)))
+            .collect();
         running
             .into_iter()
             .map(|thread| thread.join().map_err(|_| anyhow!("a writer panicked"))?)
@@ -220,7 +258,9 @@ fn sync_with_syncfs(files: &[File], bytes: usize, time: Duration) -> Result<f64>
     let first = files.first().context("no files")?;
     let chunk = vec![2; bytes];
     measure_rate(time, |iteration| {
-        files.iter().try_for_each(|file| file.write_all_at(&chunk, iteration * bytes as u64))?;
+        files
+            .iter()
+            .try_for_each(|file| file.write_all_at(&chunk, iteration * bytes as u64))?;
         Ok(rustix::fs::syncfs(first)?)
     })
 }
@@ -228,7 +268,10 @@ fn sync_with_syncfs(files: &[File], bytes: usize, time: Duration) -> Result<f64>
 /// Returns `bytes` page-aligned bytes from a buffer that is one page longer.
 fn page_aligned(memory: &[u8], bytes: usize) -> &[u8] {
     let start = memory.as_ptr().align_offset(PAGE_BYTES);
-    memory.get(start..).and_then(|pages| pages.get(..bytes)).unwrap_or_default()
+    memory
+        .get(start..)
+        .and_then(|pages| pages.get(..bytes))
+        .unwrap_or_default()
 }
 
 #[expect(clippy::cast_precision_loss, reason = "counts of batches are small")]
@@ -252,8 +295,20 @@ mod tests {
 
     #[test]
     fn or_better_takes_the_higher_limits() {
-        let first = DeviceLimits { overwriting: 3.0, growing: 1.0 };
-        let second = DeviceLimits { overwriting: 2.0, growing: 2.0 };
-        assert_eq!(first.max(second), DeviceLimits { overwriting: 3.0, growing: 2.0 });
+        let first = DeviceLimits {
+            overwriting: 3.0,
+            growing: 1.0,
+        };
+        let second = DeviceLimits {
+            overwriting: 2.0,
+            growing: 2.0,
+        };
+        assert_eq!(
+            first.max(second),
+            DeviceLimits {
+                overwriting: 3.0,
+                growing: 2.0
+            }
+        );
     }
 }

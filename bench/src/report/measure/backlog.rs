@@ -63,8 +63,14 @@ impl ScanStats {
     fn add_to_metrics(&self, metrics: &mut Metrics, prefix: &str) {
         let bytes = to_f64(self.bytes);
         let disk_bytes = to_f64(self.disk_bytes);
-        metrics.insert(format!("{prefix}scan_mb_per_second"), bytes / self.seconds / 1e6);
-        metrics.insert(format!("{prefix}scan_disk_share"), disk_bytes / bytes.max(1.0));
+        metrics.insert(
+            format!("{prefix}scan_mb_per_second"),
+            bytes / self.seconds / 1e6,
+        );
+        metrics.insert(
+            format!("{prefix}scan_disk_share"),
+            disk_bytes / bytes.max(1.0),
+        );
     }
 }
 
@@ -82,7 +88,12 @@ impl BenchmarkSession {
         let broker =
             BrokerProcess::start(&self.programs, program, &storage.path().join("broker"), &[])?;
         if program == Program::Kafka {
-            self.warm_up_jit(&broker, Durability::Relaxed, load, 3.0 * JIT_WARM_UP_SECONDS)?;
+            self.warm_up_jit(
+                &broker,
+                Durability::Relaxed,
+                load,
+                3.0 * JIT_WARM_UP_SECONDS,
+            )?;
         }
         write_backlogs(&broker, bytes)?;
         machine::sync_disk(storage.path())?;
@@ -90,7 +101,10 @@ impl BenchmarkSession {
             ReservedMemory::take(machine::available_bytes()?.saturating_sub(cache_bytes))?;
 
         let mut metrics = Metrics::new();
-        metrics.insert("held_mb".to_owned(), to_f64(reserved.bytes.len() as u64) / 1e6);
+        metrics.insert(
+            "held_mb".to_owned(),
+            to_f64(reserved.bytes.len() as u64) / 1e6,
+        );
         broker.pin()?;
         let mut backlogs = (0..BACKLOG_TOPICS).map(backlog_topic).cycle();
         let mut next_topic = || backlogs.next().context("there is always a next one");
@@ -132,7 +146,11 @@ impl BenchmarkSession {
         with_scan: &mut LatencySamples,
     ) -> Result<ScanStats> {
         let seconds = self.options.seconds;
-        let load = Workload { seconds, warm_up_seconds: (seconds / 2.0).min(1.0), ..load.clone() };
+        let load = Workload {
+            seconds,
+            warm_up_seconds: (seconds / 2.0).min(1.0),
+            ..load.clone()
+        };
         let run_load = |latencies: &mut LatencySamples| {
             latencies.add(&load, broker, |outcome| outcome.end_to_end.as_ref())
         };
@@ -171,7 +189,11 @@ fn scan_backlog(
     machine::pin_this_thread(machine::GENERATOR_CORE)?;
     machine::lower_thread_priority()?;
     let workload = Workload {
-        mode: Mode::Fetch { window: 1, response_bytes: SCAN_BYTES, rate_max },
+        mode: Mode::Fetch {
+            window: 1,
+            response_bytes: SCAN_BYTES,
+            rate_max,
+        },
         topic: topic.to_owned(),
         partitions: 1,
         connections: 1,
@@ -195,8 +217,12 @@ fn scan_backlog(
         .into_inner()
         .map_err(|_| anyhow!("a mark callback panicked"))?
         .into_iter();
-    let start_bytes = disk_read_samples.next().context("the start mark is missing")??;
-    let end_bytes = disk_read_samples.next().context("the end mark is missing")??;
+    let start_bytes = disk_read_samples
+        .next()
+        .context("the start mark is missing")??;
+    let end_bytes = disk_read_samples
+        .next()
+        .context("the end mark is missing")??;
     Ok(ScanStats {
         bytes: outcome.bytes,
         seconds: outcome.seconds,
@@ -212,8 +238,11 @@ fn write_backlogs(broker: &BrokerProcess, bytes: u64) -> Result<()> {
 
     // The records have old timestamps. With retention enabled, a broker could delete them during
     // the run.
-    let settings =
-        [topic_settings(broker.program, Durability::Relaxed), &[("retention.ms", "-1")]].concat();
+    let settings = [
+        topic_settings(broker.program, Durability::Relaxed),
+        &[("retention.ms", "-1")],
+    ]
+    .concat();
     let requests = bytes / (BACKLOG_TOPICS * RECORDS * RECORD_BYTES) as u64;
     for topic in (0..BACKLOG_TOPICS).map(backlog_topic) {
         client.create_topic(&topic, 1, &settings)?;
@@ -240,7 +269,9 @@ impl ReservedMemory {
         }
         // Write a value other than zero. Zeroed memory could be a single shared page until it is
         // written to.
-        Ok(ReservedMemory { bytes: vec![1; usize::try_from(bytes)?] })
+        Ok(ReservedMemory {
+            bytes: vec![1; usize::try_from(bytes)?],
+        })
     }
 }
 
@@ -253,7 +284,10 @@ impl Drop for ReservedMemory {
 }
 
 /// Sets how readily the kernel kills this process when memory runs out.
-#[expect(clippy::disallowed_methods, reason = "the benchmark's own place in the kernel's list")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the benchmark's own place in the kernel's list"
+)]
 fn set_oom_score(score: &str) -> std::io::Result<()> {
     std::fs::write("/proc/self/oom_score_adj", score)
 }

@@ -74,7 +74,12 @@ impl BenchmarkSession {
         let cleaner_settings = [("log.cleaner.backoff.ms".to_owned(), "100".to_owned())];
         let broker = BrokerProcess::start(&self.programs, program, &dir, &cleaner_settings)?;
         if program == Program::Kafka {
-            self.warm_up_jit(&broker, Durability::Relaxed, load, 3.0 * JIT_WARM_UP_SECONDS)?;
+            self.warm_up_jit(
+                &broker,
+                Durability::Relaxed,
+                load,
+                3.0 * JIT_WARM_UP_SECONDS,
+            )?;
         }
         let segment_bytes = SEGMENT_BYTES.min(bytes / 15).max(SEGMENT_BYTES_MIN);
         write_keyed_records(&broker, UNDISTURBED_TOPIC, bytes, segment_bytes)?;
@@ -88,13 +93,23 @@ impl BenchmarkSession {
         put("cleaned_mb", cleaned_mb);
         put("before_mb", to_f64(cleaned.bytes_before) / 1e6);
         put("after_mb", to_f64(cleaned.bytes_after) / 1e6);
-        put("cleaned_mb_per_second", cleaned_mb / cleaned.duration.as_secs_f64());
-        put("cleaned_mb_per_cpu_second", cleaned_mb / cleaned.cpu_seconds);
+        put(
+            "cleaned_mb_per_second",
+            cleaned_mb / cleaned.duration.as_secs_f64(),
+        );
+        put(
+            "cleaned_mb_per_cpu_second",
+            cleaned_mb / cleaned.cpu_seconds,
+        );
 
         // Use the broker's default durability, because a cleaner competes with a producer for the
         // disk.
         create_topic(&broker, load.partitions, Durability::default_of(program))?;
-        let load = Workload { seconds: self.options.seconds, warm_up_seconds: 0.5, ..load.clone() };
+        let load = Workload {
+            seconds: self.options.seconds,
+            warm_up_seconds: 0.5,
+            ..load.clone()
+        };
         let run_seconds = load.warm_up_seconds + load.seconds;
         let mut longest_seconds = 0.0_f64;
         let mut overlap_min = 1.0_f64;
@@ -128,7 +143,10 @@ impl BenchmarkSession {
             overlap_min = overlap_min.min(cleaned.duration.as_secs_f64() / run_seconds);
             Ok(())
         })?;
-        metrics.insert("beside_cleaned_mb_per_second".to_owned(), cleaned_mb / longest_seconds);
+        metrics.insert(
+            "beside_cleaned_mb_per_second".to_owned(),
+            cleaned_mb / longest_seconds,
+        );
         // Below 1, the producer was alone for part of its run.
         metrics.insert("cleaning_share_of_run".to_owned(), overlap_min);
         broker.stop()?;
@@ -216,7 +234,10 @@ fn write_keyed_records(
 }
 
 fn produce_request(topic: &str, batch: Bytes) -> ProduceRequest {
-    let data = PartitionProduceData { index: 0, records: Some(batch) };
+    let data = PartitionProduceData {
+        index: 0,
+        records: Some(batch),
+    };
     let topic = TopicProduceData {
         name: Str::from(topic),
         partition_data: vec![data],
@@ -240,7 +261,12 @@ fn keyed_batch(keys: u64, random: &mut u64) -> Result<Bytes> {
         *random ^= *random >> 7;
         *random ^= *random << 17;
         let key = format!("key-{:012}", *random % keys);
-        batch.push(Timestamp(1_700_000_000_000), Some(key.as_bytes()), Some(&value), &[]);
+        batch.push(
+            Timestamp(1_700_000_000_000),
+            Some(key.as_bytes()),
+            Some(&value),
+            &[],
+        );
     }
     Ok(batch.build()?)
 }
@@ -260,11 +286,21 @@ mod tests {
         let bytes = keyed_batch(10, &mut random).unwrap();
         let found = records::Batch::parse(&bytes).unwrap();
         found.check_crc().unwrap();
-        assert_eq!(usize::try_from(found.header.record_count).unwrap(), BATCH_RECORDS);
+        assert_eq!(
+            usize::try_from(found.header.record_count).unwrap(),
+            BATCH_RECORDS
+        );
         let text = String::from_utf8_lossy(&bytes);
         for key in 0..10 {
-            assert!(text.matches(&format!("key-{key:012}")).count() > 1, "key {key}");
+            assert!(
+                text.matches(&format!("key-{key:012}")).count() > 1,
+                "key {key}"
+            );
         }
-        assert_ne!(keyed_batch(10, &mut random).unwrap(), bytes, "every batch has different keys");
+        assert_ne!(
+            keyed_batch(10, &mut random).unwrap(),
+            bytes,
+            "every batch has different keys"
+        );
     }
 }

@@ -96,7 +96,10 @@ impl TimeSpent {
         let seconds = started_at.elapsed().as_secs_f64();
         Ok((
             result,
-            TimeSpent { seconds, cpu_seconds: CpuClock::read(broker.pid())?.since(&cpu).seconds },
+            TimeSpent {
+                seconds,
+                cpu_seconds: CpuClock::read(broker.pid())?.since(&cpu).seconds,
+            },
         ))
     }
 
@@ -104,7 +107,10 @@ impl TimeSpent {
     fn rates(self, count: u32) -> Metrics {
         Metrics::from([
             ("per_second".to_owned(), f64::from(count) / self.seconds),
-            ("cpu_us_each".to_owned(), self.cpu_seconds * 1e6 / f64::from(count)),
+            (
+                "cpu_us_each".to_owned(),
+                self.cpu_seconds * 1e6 / f64::from(count),
+            ),
         ])
     }
 }
@@ -119,8 +125,10 @@ fn run_in_parallel<C: Send, T: Send>(
         work(client)
     };
     std::thread::scope(|scope| {
-        let threads: Vec<_> =
-            clients.iter_mut().map(|client| scope.spawn(move || pinned(client))).collect();
+        let threads: Vec<_> = clients
+            .iter_mut()
+            .map(|client| scope.spawn(move || pinned(client)))
+            .collect();
         threads
             .into_iter()
             .map(|thread| thread.join().map_err(|_| anyhow!("a client panicked"))?)
@@ -153,8 +161,14 @@ fn retry_transient<T>(operation: &str, mut send: impl FnMut() -> Result<(i16, T)
 /// Connects, and waits until the broker coordinates `key`.
 fn connect_to_coordinator(broker: &BrokerProcess, key_type: i8, key: &str) -> Result<Client> {
     let mut client = Client::connect(broker.address)?;
-    let request = FindCoordinatorRequest { key: key.into(), key_type, ..Default::default() };
-    retry_transient("find coordinator", || Ok((client.call(3, &request)?.error_code, ())))?;
+    let request = FindCoordinatorRequest {
+        key: key.into(),
+        key_type,
+        ..Default::default()
+    };
+    retry_transient("find coordinator", || {
+        Ok((client.call(3, &request)?.error_code, ()))
+    })?;
     Ok(client)
 }
 

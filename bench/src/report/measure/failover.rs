@@ -104,7 +104,12 @@ impl BenchmarkSession {
 
 /// The CPU time of each node while no client is connected, as a share of a core.
 fn measure_idle_cpu(nodes: &[BrokerProcess], seconds: f64) -> Result<Metrics> {
-    let read = || nodes.iter().map(|node| CpuClock::read(node.pid())).collect::<Result<Vec<_>>>();
+    let read = || {
+        nodes
+            .iter()
+            .map(|node| CpuClock::read(node.pid()))
+            .collect::<Result<Vec<_>>>()
+    };
     let before = read()?;
     let started_at = now();
     sleep(Duration::from_secs_f64(seconds));
@@ -134,7 +139,10 @@ impl ProbeWriters {
     /// Starts a thread that keeps writing to one partition, for some partitions that are spread evenly over the topic.
     fn start(nodes: &[BrokerProcess], partitions: u32) -> Result<ProbeWriters> {
         let addresses: Vec<SocketAddr> = nodes.iter().map(|node| node.address).collect();
-        let mut probes = ProbeWriters { acks: Vec::new(), stop: Arc::default() };
+        let mut probes = ProbeWriters {
+            acks: Vec::new(),
+            stop: Arc::default(),
+        };
         let count = partitions.min(PROBES_MAX);
         for probe in 0..count {
             let frame = Frame::produce_acks_all(TOPIC, i32::try_from(probe * partitions / count)?)?;
@@ -156,7 +164,10 @@ impl ProbeWriters {
                 .acks
                 .iter()
                 .map(|acks| {
-                    longest_gap(killed_at, &acks.lock().unwrap_or_else(PoisonError::into_inner))
+                    longest_gap(
+                        killed_at,
+                        &acks.lock().unwrap_or_else(PoisonError::into_inner),
+                    )
                 })
                 .collect();
             if let Some(pauses) = pauses {
@@ -179,7 +190,10 @@ impl Drop for ProbeWriters {
 fn longest_gap(killed_at: Instant, acks: &[Instant]) -> Option<Duration> {
     let later = acks.get(acks.partition_point(|time| *time <= killed_at)..)?;
     let befores = std::iter::once(&killed_at).chain(later);
-    let gaps = later.iter().zip(befores).map(|(time, before)| time.duration_since(*before));
+    let gaps = later
+        .iter()
+        .zip(befores)
+        .map(|(time, before)| time.duration_since(*before));
     gaps.max().filter(|_| later.len() >= RECOVERY_ACKS)
 }
 
@@ -193,7 +207,9 @@ fn write_until_stopped(
     for address in addresses.iter().cycle() {
         if let Ok(mut client) = Client::connect(*address) {
             while !stop.load(Ordering::Relaxed) && client.send(frame).is_ok() {
-                acks.lock().unwrap_or_else(PoisonError::into_inner).push(now());
+                acks.lock()
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .push(now());
                 sleep(WRITE_INTERVAL);
             }
         }
@@ -214,10 +230,17 @@ mod tests {
         let at = |ms: u64| start + Duration::from_millis(ms);
         // One more acknowledgement after the kill at 100 ms, then none until 900 ms.
         let mut acks: Vec<Instant> = [0, 90, 110, 900].map(at).to_vec();
-        assert_eq!(longest_gap(at(100), &acks), None, "two acknowledgements are not enough");
+        assert_eq!(
+            longest_gap(at(100), &acks),
+            None,
+            "two acknowledgements are not enough"
+        );
 
         acks.extend((1..=8).map(|number| at(900 + number * 20)));
-        assert_eq!(longest_gap(at(100), &acks), Some(Duration::from_millis(790)));
+        assert_eq!(
+            longest_gap(at(100), &acks),
+            Some(Duration::from_millis(790))
+        );
         // A pause before the kill does not count.
         assert_eq!(longest_gap(at(895), &acks), None);
 

@@ -54,12 +54,18 @@ pub(super) fn compare_interference(
     }
 
     let mut put = |name: &str, value| metrics.insert(format!("{prefix}{name}"), value);
-    put("beside_to_alone", median(&mut beside.p99_us) / median(&mut alone.p99_us));
+    put(
+        "beside_to_alone",
+        median(&mut beside.p99_us) / median(&mut alone.p99_us),
+    );
     for (case, mut latencies) in [("alone", alone), ("beside", beside)] {
         put(&format!("{case}_p50_us"), median(&mut latencies.p50_us));
         put(&format!("{case}_p99_us"), median(&mut latencies.p99_us));
         // `median` has sorted these values.
-        put(&format!("{case}_p99_us_max"), latencies.p99_us.last().copied().unwrap_or(f64::NAN));
+        put(
+            &format!("{case}_p99_us_max"),
+            latencies.p99_us.last().copied().unwrap_or(f64::NAN),
+        );
         put(&format!("{case}_stolen_seconds"), latencies.stolen_seconds);
     }
     Ok(())

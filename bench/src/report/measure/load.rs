@@ -97,7 +97,10 @@ pub(super) fn create_topic_with_probe(
         }
         return Ok(());
     }
-    send_until_acked(&mut client, &Frame::produce_to(TOPIC, 0..partition_count, 1, 10, probe_time)?)
+    send_until_acked(
+        &mut client,
+        &Frame::produce_to(TOPIC, 0..partition_count, 1, 10, probe_time)?,
+    )
 }
 
 /// Waits until every node says that all replicas of all partitions are in sync.
@@ -188,10 +191,16 @@ pub(super) fn run_load(
                 let stolen_seconds = stolen_after - stolen_before;
                 Ok((
                     outcome,
-                    ResourceUsage { cpu: cpu_after.since(&cpu_before), footprint, stolen_seconds },
+                    ResourceUsage {
+                        cpu: cpu_after.since(&cpu_before),
+                        footprint,
+                        stolen_seconds,
+                    },
                 ))
             });
-        generator.join().map_err(|_| anyhow!("the generator panicked"))?
+        generator
+            .join()
+            .map_err(|_| anyhow!("the generator panicked"))?
     })
 }
 

@@ -34,7 +34,11 @@ impl LogFiller {
     pub(super) fn new(broker: &BrokerProcess, partitions: u32) -> Result<LogFiller> {
         let client = Client::connect(broker.address)?;
         let time = Timestamp(jiff::Timestamp::now().as_millisecond());
-        Ok(LogFiller { client, time, end_offsets: vec![0; usize::try_from(partitions)?] })
+        Ok(LogFiller {
+            client,
+            time,
+            end_offsets: vec![0; usize::try_from(partitions)?],
+        })
     }
 
     /// Writes a batch of `records` records to each partition, or to as many as `timeout` allows. Each request has about a megabyte.
@@ -52,8 +56,13 @@ impl LogFiller {
             let end_partition = first_partition + i32::try_from(ends.len())?;
             let size = usize::try_from(RECORD_BYTES)?;
             let records = usize::try_from(records)?;
-            let frame =
-                Frame::produce_to(TOPIC, first_partition..end_partition, records, size, self.time)?;
+            let frame = Frame::produce_to(
+                TOPIC,
+                first_partition..end_partition,
+                records,
+                size,
+                self.time,
+            )?;
             self.client.send(&frame).with_context(|| {
                 format!("while writing to partitions {first_partition} to {end_partition}")
             })?;

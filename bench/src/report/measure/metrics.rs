@@ -12,7 +12,10 @@ use crate::usage::Footprint;
 pub(super) type Metrics = BTreeMap<String, f64>;
 
 /// Computes the named metrics of a benchmark run: throughput, latency, and the broker's CPU time per unit of work. A ratio of something that was not counted is left out.
-#[expect(clippy::cast_precision_loss, reason = "counts of a run are far below 2^53")]
+#[expect(
+    clippy::cast_precision_loss,
+    reason = "counts of a run are far below 2^53"
+)]
 pub(super) fn compute_metrics(outcome: &Outcome, resources: &ResourceUsage) -> Metrics {
     let mut metrics = BTreeMap::new();
     let mut put = |name: &str, value: f64| {
@@ -23,7 +26,13 @@ pub(super) fn compute_metrics(outcome: &Outcome, resources: &ResourceUsage) -> M
     let cpu = resources.cpu.seconds;
     let seconds = outcome.seconds;
     let cpu_per = |amount: f64| if amount > 0.0 { cpu / amount } else { f64::NAN };
-    let rate = |count: u64| if count > 0 { count as f64 / seconds } else { f64::NAN };
+    let rate = |count: u64| {
+        if count > 0 {
+            count as f64 / seconds
+        } else {
+            f64::NAN
+        }
+    };
     put("seconds", seconds);
     put("requests", outcome.requests as f64);
     put("other_requests", outcome.other_requests as f64);
@@ -36,13 +45,23 @@ pub(super) fn compute_metrics(outcome: &Outcome, resources: &ResourceUsage) -> M
     put("core_share", cpu / seconds);
     put("stolen_share", resources.stolen_seconds / seconds);
     put("cpu_us_per_request", cpu_per(outcome.requests as f64) * 1e6);
-    put("wake_ups_per_request", resources.cpu.wake_ups as f64 / outcome.requests as f64);
+    put(
+        "wake_ups_per_request",
+        resources.cpu.wake_ups as f64 / outcome.requests as f64,
+    );
     put("cpu_us_per_batch", cpu_per(outcome.batches as f64) * 1e6);
     put("cpu_s_per_gb", cpu_per(outcome.bytes as f64) * 1e9);
-    put("cpu_s_per_gb_delivered", cpu_per(outcome.fetched_bytes as f64) * 1e9);
+    put(
+        "cpu_s_per_gb_delivered",
+        cpu_per(outcome.fetched_bytes as f64) * 1e9,
+    );
     put(
         "records_per_cpu_second",
-        if outcome.records > 0 { 1.0 / cpu_per(outcome.records as f64) } else { f64::NAN },
+        if outcome.records > 0 {
+            1.0 / cpu_per(outcome.records as f64)
+        } else {
+            f64::NAN
+        },
     );
     put("requests_per_second", rate(outcome.requests));
     put("records_per_second", rate(outcome.records));
@@ -78,11 +97,17 @@ pub(super) fn add_device_limits(metrics: &mut Metrics, limits: DeviceLimits) {
     for (name, per_second) in [("device", limits.overwriting), ("growing", limits.growing)] {
         metrics.insert(format!("{name}_per_second"), per_second);
         metrics.insert(format!("{name}_share"), broker_rate / per_second);
-        metrics.insert(format!("{name}_mb_per_second"), mb_per_second * per_second / broker_rate);
+        metrics.insert(
+            format!("{name}_mb_per_second"),
+            mb_per_second * per_second / broker_rate,
+        );
     }
 }
 
-#[expect(clippy::cast_precision_loss, reason = "counts of threads and files are small")]
+#[expect(
+    clippy::cast_precision_loss,
+    reason = "counts of threads and files are small"
+)]
 pub(super) fn add_footprint(metrics: &mut Metrics, prefix: &str, footprint: &Footprint) {
     metrics.insert(format!("{prefix}rss_mb"), footprint.rss_mb);
     metrics.insert(format!("{prefix}pss_mb"), footprint.pss_mb);
@@ -96,9 +121,18 @@ mod tests {
 
     #[test]
     fn add_limits_computes_shares_and_throughput() {
-        let mut metrics: Metrics =
-            [("requests_per_second".to_owned(), 500.0), ("mb_per_second".to_owned(), 8.0)].into();
-        add_device_limits(&mut metrics, DeviceLimits { overwriting: 2000.0, growing: 1000.0 });
+        let mut metrics: Metrics = [
+            ("requests_per_second".to_owned(), 500.0),
+            ("mb_per_second".to_owned(), 8.0),
+        ]
+        .into();
+        add_device_limits(
+            &mut metrics,
+            DeviceLimits {
+                overwriting: 2000.0,
+                growing: 1000.0,
+            },
+        );
         let expected = [
             ("device_share", 0.25),
             ("device_mb_per_second", 32.0),

@@ -79,7 +79,10 @@ impl BenchmarkSession {
         let started_at = now();
         sleep(idle_time);
         let resources = CpuClock::read(broker.pid())?.since(&cpu);
-        put("rest_core_share", resources.seconds / started_at.elapsed().as_secs_f64());
+        put(
+            "rest_core_share",
+            resources.seconds / started_at.elapsed().as_secs_f64(),
+        );
         let idle_footprint = usage::footprint(broker.pid())?;
         let kb_per_partition =
             |footprint: &Footprint| (footprint.rss_mb - empty.rss_mb) * 1e3 / f64::from(count);
@@ -102,17 +105,21 @@ impl BenchmarkSession {
             ..load.clone()
         };
         if program == Program::Walser {
-            let (outcome, resources) =
-                self.produce_to_all(&broker, storage, &load).context("with each batch synced")?;
+            let (outcome, resources) = self
+                .produce_to_all(&broker, storage, &load)
+                .context("with each batch synced")?;
             let synced_metrics = compute_metrics(&outcome, &resources);
             for name in SYNCED_METRICS {
-                let value = synced_metrics.get(name).context("nothing was acknowledged")?;
+                let value = synced_metrics
+                    .get(name)
+                    .context("nothing was acknowledged")?;
                 put(&format!("synced_{name}"), *value);
             }
             Client::connect(broker.address)?.set_topic_config(TOPIC, "durability", "relaxed")?;
         }
-        let (outcome, resources) =
-            self.produce_to_all(&broker, storage, &load).context("without syncs")?;
+        let (outcome, resources) = self
+            .produce_to_all(&broker, storage, &load)
+            .context("without syncs")?;
         sleep(idle_time);
         let written = usage::footprint(broker.pid())?;
         if count >= MEMORY_METRIC_PARTITIONS_MIN {
@@ -125,7 +132,10 @@ impl BenchmarkSession {
         let generator = outcome.generator;
         Ok((
             all_metrics,
-            Bottlenecks { generator_bound: generator.was_limit, rate_missed: generator.saturated },
+            Bottlenecks {
+                generator_bound: generator.was_limit,
+                rate_missed: generator.saturated,
+            },
         ))
     }
 

@@ -64,7 +64,10 @@ impl BenchmarkSession {
         let target_records = u64::from(partitions) * records_per_partition;
         put("filled_share", ratio(filled_records, target_records));
         put("log_mb", ratio(filled_records * RECORD_BYTES, 1_000_000));
-        put("touched_partitions", ratio(filler.records() - filled_records, 1));
+        put(
+            "touched_partitions",
+            ratio(filler.records() - filled_records, 1),
+        );
         broker.kill();
 
         let (broker, times) = self.restart_and_verify(program, storage, &filler)?;
@@ -122,7 +125,14 @@ impl BenchmarkSession {
                  restart and {written_here} after it"
             );
         }
-        Ok((broker, StartupTimes { listening, first_ack, all_partitions: all }))
+        Ok((
+            broker,
+            StartupTimes {
+                listening,
+                first_ack,
+                all_partitions: all,
+            },
+        ))
     }
 }
 
@@ -134,7 +144,10 @@ struct StartupTimes {
     all_partitions: f64,
 }
 
-#[expect(clippy::cast_precision_loss, reason = "counts and sizes are far below 2^53")]
+#[expect(
+    clippy::cast_precision_loss,
+    reason = "counts and sizes are far below 2^53"
+)]
 fn ratio(part: u64, whole: u64) -> f64 {
     part as f64 / whole.max(1) as f64
 }

@@ -48,19 +48,31 @@ pub(crate) fn run(
     seconds: f64,
 ) -> Result<()> {
     for scenario in scenarios {
-        let Work::Load { workload, .. } = &scenario.work else { continue };
+        let Work::Load { workload, .. } = &scenario.work else {
+            continue;
+        };
         // On the disk, the traces would compete with the records.
         let trace_dir = Storage::on_disk(
             &Path::new("/dev/shm").join(format!("walser-{}", std::process::id())),
         )?;
-        let programs =
-            ProgramPaths { timelines: Some(trace_dir.path().to_owned()), ..programs.clone() };
+        let programs = ProgramPaths {
+            timelines: Some(trace_dir.path().to_owned()),
+            ..programs.clone()
+        };
         let storage = Storage::on_disk(&scratch.join("logs"))?;
         let nodes = cluster::start(&programs, Program::Walser, storage.path(), NODES)?;
-        create_topic(&nodes, workload.partitions, scenario.syncs.durability_for(Program::Walser))?;
+        create_topic(
+            &nodes,
+            workload.partitions,
+            scenario.syncs.durability_for(Program::Walser),
+        )?;
 
-        let load =
-            Workload { seconds, warm_up_seconds: 2.0, lists_answers: true, ..workload.clone() };
+        let load = Workload {
+            seconds,
+            warm_up_seconds: 2.0,
+            lists_answers: true,
+            ..workload.clone()
+        };
         let is_done = AtomicBool::new(false);
         let (generated, machine_timeline) = std::thread::scope(|scope| {
             let pause_watcher = scope.spawn(|| watch_machine_pauses(&is_done));
@@ -71,14 +83,22 @@ pub(crate) fn run(
 
         let (outcome, _) = generated?;
         let files = Vec::from_iter(
-            nodes.iter().map(|node| trace_dir.path().join(node.address.port().to_string())),
+            nodes
+                .iter()
+                .map(|node| trace_dir.path().join(node.address.port().to_string())),
         );
         cluster::stop(nodes)?;
 
         let read = |file| Ok(Timeline::parse(&std::fs::read_to_string(file)?));
-        let timelines =
-            files.iter().map(read).chain([Ok(machine_timeline)]).collect::<Result<Vec<_>>>()?;
-        println!("## {}: {:.0} a second\n", scenario.title, outcome.achieved_rate);
+        let timelines = files
+            .iter()
+            .map(read)
+            .chain([Ok(machine_timeline)])
+            .collect::<Result<Vec<_>>>()?;
+        println!(
+            "## {}: {:.0} a second\n",
+            scenario.title, outcome.achieved_rate
+        );
         println!("{}", render_tables(outcome.answers, &timelines)?);
     }
     Ok(())
@@ -94,7 +114,10 @@ fn watch_machine_pauses(is_done: &AtomicBool) -> Timeline {
         gaps.extend((now - previous > PAUSE_US_MIN).then_some((previous, now)));
         previous = now;
     }
-    Timeline { work: [("pause of the machine".to_owned(), gaps)].into(), ..Timeline::default() }
+    Timeline {
+        work: [("pause of the machine".to_owned(), gaps)].into(),
+        ..Timeline::default()
+    }
 }
 
 impl Timeline {
@@ -104,7 +127,10 @@ impl Timeline {
             // Other lines of the log do not matter.
             let _ = timeline.parse_line(line);
         }
-        timeline.steps.values_mut().for_each(|events| events.sort_unstable());
+        timeline
+            .steps
+            .values_mut()
+            .for_each(|events| events.sort_unstable());
         timeline
     }
 
@@ -115,10 +141,19 @@ impl Timeline {
         let field = |name: &str| rest.split(' ').find_map(|word| word.strip_prefix(name));
         if let Some(work) = field("work=") {
             let duration_us: i64 = field("took_us=")?.parse().ok()?;
-            self.work.entry(work.to_owned()).or_default().push((time_us - duration_us, time_us));
+            self.work
+                .entry(work.to_owned())
+                .or_default()
+                .push((time_us - duration_us, time_us));
         } else if field("topic=")? == TOPIC {
-            let key = (field("step=")?.to_owned(), field("partition=")?.parse().ok()?);
-            self.steps.entry(key).or_default().push((field("end=")?.parse().ok()?, time_us));
+            let key = (
+                field("step=")?.to_owned(),
+                field("partition=")?.parse().ok()?,
+            );
+            self.steps
+                .entry(key)
+                .or_default()
+                .push((field("end=")?.parse().ok()?, time_us));
         }
         Some(())
     }
@@ -126,16 +161,24 @@ impl Timeline {
     /// When the step first included the batch.
     fn reached(&self, step: &str, batch: &AckedBatch) -> Option<i64> {
         let ends = self.steps.get(&(step.to_owned(), batch.partition))?;
-        Some(ends.get(ends.partition_point(|(end, _)| *end <= batch.offset))?.1)
+        Some(
+            ends.get(ends.partition_point(|(end, _)| *end <= batch.offset))?
+                .1,
+        )
     }
 }
 
 /// How many microseconds an acknowledged batch has spent in each of [`STAGES`], from the traces of the leader and the slowest follower. `None` if a step is not in the traces.
 fn stage_durations(batch: &AckedBatch, nodes: &[Timeline]) -> Option<[i64; STAGES.len()]> {
-    let (leader, appended) =
-        nodes.iter().find_map(|node| Some((node, node.reached("appended", batch)?)))?;
-    let follower_times =
-        |node: &Timeline| Some((node.reached("durable", batch)?, node.reached("copied", batch)?));
+    let (leader, appended) = nodes
+        .iter()
+        .find_map(|node| Some((node, node.reached("appended", batch)?)))?;
+    let follower_times = |node: &Timeline| {
+        Some((
+            node.reached("durable", batch)?,
+            node.reached("copied", batch)?,
+        ))
+    };
     let (synced, copied) = nodes.iter().filter_map(follower_times).max()?;
     let durable = leader.reached("durable", batch)?;
     let committed = leader.reached("committed", batch)?;
@@ -154,7 +197,11 @@ fn render_tables(mut acks: Vec<AckedBatch>, nodes: &[Timeline]) -> Result<String
     acks.sort_by_key(|batch| batch.answered_us - batch.sent_us);
     let (others, slow) = acks.split_at(acks.len() * 99 / 100);
     let [other_stages, slow_stages] = [others, slow].map(|batches| {
-        Vec::from_iter(batches.iter().filter_map(|batch| stage_durations(batch, nodes)))
+        Vec::from_iter(
+            batches
+                .iter()
+                .filter_map(|batch| stage_durations(batch, nodes)),
+        )
     });
     ensure!(!slow_stages.is_empty(), "the nodes have logged no timeline");
     let mut text = String::from("| mean wait in µs | up to the p99 | above it |\n|---|--:|--:|\n");
@@ -163,15 +210,23 @@ fn render_tables(mut acks: Vec<AckedBatch>, nodes: &[Timeline]) -> Result<String
             .map(|stage_times| mean(stage_times.iter().map(|waits| waits[stage_index])));
         writeln!(text, "| {stage} | {others} | {slow} |")?;
     }
-    let [all_others, all_slow] = [others, slow]
-        .map(|batches| mean(batches.iter().map(|batch| batch.answered_us - batch.sent_us)));
+    let [all_others, all_slow] = [others, slow].map(|batches| {
+        mean(
+            batches
+                .iter()
+                .map(|batch| batch.answered_us - batch.sent_us),
+        )
+    });
     writeln!(text, "| the whole request | {all_others} | {all_slow} |\n")?;
 
     text +=
         "| meanwhile | times | mean µs | longest µs | % of the others meet it | % of the slow |\n";
     text += "|---|--:|--:|--:|--:|--:|\n";
-    let first_sent_us =
-        acks.iter().map(|batch| batch.sent_us).min().context("no request was answered")?;
+    let first_sent_us = acks
+        .iter()
+        .map(|batch| batch.sent_us)
+        .min()
+        .context("no request was answered")?;
     let mut spans_by_work: BTreeMap<&str, Vec<(i64, i64)>> = BTreeMap::new();
     for (work, spans) in nodes.iter().flat_map(|node| &node.work) {
         spans_by_work
@@ -181,18 +236,25 @@ fn render_tables(mut acks: Vec<AckedBatch>, nodes: &[Timeline]) -> Result<String
     }
     for (work, mut spans) in spans_by_work {
         let durations = Vec::from_iter(spans.iter().map(|(start, end)| end - start));
-        let Some(&longest) = durations.iter().max() else { continue };
+        let Some(&longest) = durations.iter().max() else {
+            continue;
+        };
         spans.sort_unstable();
         let overlap_percent = |batch: &AckedBatch| {
             let first = spans.partition_point(|(start, _)| *start < batch.sent_us - longest);
-            let begun = spans[first..].iter().take_while(|(start, _)| *start < batch.answered_us);
+            let begun = spans[first..]
+                .iter()
+                .take_while(|(start, _)| *start < batch.answered_us);
             100 * i64::from(begun.clone().any(|(_, end)| *end > batch.sent_us))
         };
         let [others, slow] =
             [others, slow].map(|batches| mean(batches.iter().map(overlap_percent)));
         let count = spans.len();
         let mean_us = mean(durations.into_iter());
-        writeln!(text, "| {work} | {count} | {mean_us} | {longest} | {others} | {slow} |")?;
+        writeln!(
+            text,
+            "| {work} | {count} | {mean_us} | {longest} | {others} | {slow} |"
+        )?;
     }
     Ok(text)
 }
@@ -228,8 +290,25 @@ mod tests {
             ]),
             timeline(&[(400, "copied", 8), (700, "durable", 8)]),
         ];
-        let batch = AckedBatch { partition: 3, offset: 7, sent_us: 100, answered_us: 760 };
-        assert_eq!(stage_durations(&batch, &nodes), Some([10, 190, 290, 300, 40, 20]));
-        assert_eq!(stage_durations(&AckedBatch { partition: 4, ..batch }, &nodes), None);
+        let batch = AckedBatch {
+            partition: 3,
+            offset: 7,
+            sent_us: 100,
+            answered_us: 760,
+        };
+        assert_eq!(
+            stage_durations(&batch, &nodes),
+            Some([10, 190, 290, 300, 40, 20])
+        );
+        assert_eq!(
+            stage_durations(
+                &AckedBatch {
+                    partition: 4,
+                    ..batch
+                },
+                &nodes
+            ),
+            None
+        );
     }
 }

@@ -39,11 +39,19 @@ pub(super) fn synced_throughput_plot(results: &Results) -> Option<String> {
                 })
                 .collect();
             if !device.is_empty() {
-                lines.push(Line { name: name.to_owned(), class, points: device });
+                lines.push(Line {
+                    name: name.to_owned(),
+                    class,
+                    points: device,
+                });
             }
         }
 
-        let noun = if connections == 1 { "connection" } else { "connections" };
+        let noun = if connections == 1 {
+            "connection"
+        } else {
+            "connections"
+        };
         charts.push(Chart {
             title: format!("{connections} {noun}, one request in flight on each"),
             x_title: "batch size".to_owned(),
@@ -57,17 +65,34 @@ pub(super) fn synced_throughput_plot(results: &Results) -> Option<String> {
     }
 
     let subtitle = "Both axes are logarithmic; higher is better. Overwriting, growing: the device alone, with files of that kind.";
-    (!charts.is_empty())
-        .then(|| plot::line_charts("Synced before the acknowledgement, by size", subtitle, &charts))
+    (!charts.is_empty()).then(|| {
+        plot::line_charts(
+            "Synced before the acknowledgement, by size",
+            subtitle,
+            &charts,
+        )
+    })
 }
 
 /// Plots creation time, memory, throughput and open files against the number of partitions, as SVG. `None` without results.
 pub(super) fn partition_cost_plot(results: &Results) -> Option<String> {
     const FIGURES: [(&str, &str, &str); 4] = [
         ("create_ms", "Creation", "milliseconds per partition"),
-        ("rest_kb_per_partition", "Memory at rest", "KB per partition"),
-        ("mb_per_second", "Produce to all partitions, 16 KB batches", "MB/s, higher is better"),
-        ("rest_descriptors", "File descriptors at rest", "open files of the process"),
+        (
+            "rest_kb_per_partition",
+            "Memory at rest",
+            "KB per partition",
+        ),
+        (
+            "mb_per_second",
+            "Produce to all partitions, 16 KB batches",
+            "MB/s, higher is better",
+        ),
+        (
+            "rest_descriptors",
+            "File descriptors at rest",
+            "open files of the process",
+        ),
     ];
 
     let mut charts = Vec::new();
@@ -104,8 +129,14 @@ pub(super) fn partition_cost_plot(results: &Results) -> Option<String> {
 /// Plots the time until the first acknowledgement after a kill and after a clean stop, as SVG. `None` without results.
 pub(super) fn recovery_plot(results: &Results) -> Option<String> {
     const FIGURES: [(&str, &str); 2] = [
-        ("killed_first_ack_ms", "after kill -9, to an acknowledged produce"),
-        ("clean_first_ack_ms", "after a clean stop, to an acknowledged produce"),
+        (
+            "killed_first_ack_ms",
+            "after kill -9, to an acknowledged produce",
+        ),
+        (
+            "clean_first_ack_ms",
+            "after a clean stop, to an acknowledged produce",
+        ),
     ];
     const BARS: [(&str, Program, &str); 3] = [
         ("recovery-10k", Program::Kafka, "Kafka"),
@@ -119,11 +150,19 @@ pub(super) fn recovery_plot(results: &Results) -> Option<String> {
             .iter()
             .filter_map(|(scenario, program, name)| {
                 let value = results.median_range(scenario, *program, figure)?;
-                Some(Bar { name: (*name).to_owned(), class: color_class(*program), value })
+                Some(Bar {
+                    name: (*name).to_owned(),
+                    class: color_class(*program),
+                    value,
+                })
             })
             .collect();
         if !bars.is_empty() {
-            panels.push(Panel { title: title.to_owned(), unit: "ms".to_owned(), bars });
+            panels.push(Panel {
+                title: title.to_owned(),
+                unit: "ms".to_owned(),
+                bars,
+            });
         }
     }
 

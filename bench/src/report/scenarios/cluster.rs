@@ -35,7 +35,11 @@ pub(crate) fn cluster() -> Vec<Scenario> {
 }
 
 fn with_acks_of_all(workload: Workload) -> Workload {
-    Workload { acks: -1, partitions: PARTITIONS, ..workload }
+    Workload {
+        acks: -1,
+        partitions: PARTITIONS,
+        ..workload
+    }
 }
 
 fn replicated_scenario(
@@ -60,19 +64,35 @@ fn replicated() -> Vec<Scenario> {
             name,
             title,
             Section::Replicated,
-            Workload { connections: CONNECTIONS, ..produce_workload(records, 1000, IN_FLIGHT) },
+            Workload {
+                connections: CONNECTIONS,
+                ..produce_workload(records, 1000, IN_FLIGHT)
+            },
             SHOWN,
         )
     };
-    vec![of("replicated-16k", "16 records of 1 KB", 16), of("replicated-1k", "1 record of 1 KB", 1)]
+    vec![
+        of("replicated-16k", "16 records of 1 KB", 16),
+        of("replicated-1k", "1 record of 1 KB", 1),
+    ]
 }
 
 fn acknowledged() -> Vec<Scenario> {
     const SHOWN: &[DisplayedMetric] = &[
         metric("requests_per_second", "acknowledgements", "acks/s"),
         PER_GB,
-        DisplayedMetric { key: "ack_p50_us", label: "p50", unit: "ms", scale: MILLISECONDS },
-        DisplayedMetric { key: "ack_p99_us", label: "p99", unit: "ms", scale: MILLISECONDS },
+        DisplayedMetric {
+            key: "ack_p50_us",
+            label: "p50",
+            unit: "ms",
+            scale: MILLISECONDS,
+        },
+        DisplayedMetric {
+            key: "ack_p99_us",
+            label: "p99",
+            unit: "ms",
+            scale: MILLISECONDS,
+        },
         metric("wake_ups_per_request", "wake-ups", "per ack"),
     ];
     let of = |name, title, records, connections, window| Scenario {
@@ -83,13 +103,28 @@ fn acknowledged() -> Vec<Scenario> {
             name,
             title,
             Section::Acknowledged,
-            Workload { connections, ..produce_workload(records, 1000, window) },
+            Workload {
+                connections,
+                ..produce_workload(records, 1000, window)
+            },
             SHOWN,
         )
     };
     vec![
-        of("acks-16k", "16 KB, 4 connections, 5 in flight", 16, 4, IN_FLIGHT),
-        of("acks-4c", "1 KB, 4 connections, 5 in flight", 1, 4, IN_FLIGHT),
+        of(
+            "acks-16k",
+            "16 KB, 4 connections, 5 in flight",
+            16,
+            4,
+            IN_FLIGHT,
+        ),
+        of(
+            "acks-4c",
+            "1 KB, 4 connections, 5 in flight",
+            1,
+            4,
+            IN_FLIGHT,
+        ),
         of("acks-100c", "1 KB, 100 connections, 1 in flight", 1, 100, 1),
         of("acks-1c", "1 KB, 1 connection, 1 in flight", 1, 1, 1),
     ]
@@ -97,8 +132,18 @@ fn acknowledged() -> Vec<Scenario> {
 
 fn delivered() -> Vec<Scenario> {
     const SHOWN: &[DisplayedMetric] = &[
-        DisplayedMetric { key: "e2e_p50_us", label: "p50", unit: "ms", scale: MILLISECONDS },
-        DisplayedMetric { key: "e2e_p99_us", label: "p99", unit: "ms", scale: MILLISECONDS },
+        DisplayedMetric {
+            key: "e2e_p50_us",
+            label: "p50",
+            unit: "ms",
+            scale: MILLISECONDS,
+        },
+        DisplayedMetric {
+            key: "e2e_p99_us",
+            label: "p99",
+            unit: "ms",
+            scale: MILLISECONDS,
+        },
     ];
     let of = |name, title, place, syncs| Scenario {
         storage: place,
@@ -107,7 +152,10 @@ fn delivered() -> Vec<Scenario> {
             name,
             title,
             Section::Delivered,
-            Workload { connections: CONNECTIONS, ..end_to_end_workload(1_000.0, 1, 1) },
+            Workload {
+                connections: CONNECTIONS,
+                ..end_to_end_workload(1_000.0, 1, 1)
+            },
             SHOWN,
         )
     };
@@ -154,20 +202,34 @@ fn failover() -> Vec<Scenario> {
         syncs: SyncPolicy::ByDefault,
         programs,
         work,
-        ..replicated_scenario(name, title, Section::Failover, produce_workload(1, 1000, 1), SHOWN)
+        ..replicated_scenario(
+            name,
+            title,
+            Section::Failover,
+            produce_workload(1, 1000, 1),
+            SHOWN,
+        )
     };
     vec![
         of(
             "failover",
             "12 partitions",
             BROKERS,
-            Work::Failover { partitions: PARTITIONS, kills: 3, rest_seconds: 0.0 },
+            Work::Failover {
+                partitions: PARTITIONS,
+                kills: 3,
+                rest_seconds: 0.0,
+            },
         ),
         of(
             "failover-10k",
             "10,000 partitions",
             &[Program::Walser],
-            Work::Failover { partitions: 10_000, kills: 3, rest_seconds: REST_SECONDS },
+            Work::Failover {
+                partitions: 10_000,
+                kills: 3,
+                rest_seconds: REST_SECONDS,
+            },
         ),
     ]
 }

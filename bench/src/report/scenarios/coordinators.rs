@@ -37,14 +37,45 @@ pub(crate) fn coordinators() -> Vec<Scenario> {
         syncs: SyncPolicy::ByDefault,
         programs: BROKERS,
         work: Work::Coordinated(task),
-        ..load_scenario(name, title, Section::Coordinated, produce_workload(1, 1000, 1), shown)
+        ..load_scenario(
+            name,
+            title,
+            Section::Coordinated,
+            produce_workload(1, 1000, 1),
+            shown,
+        )
     };
     let over = |partitions| Task::Transactions { partitions };
     vec![
-        of("transactions-1p", "transactions over 1 partition", over(1), TRANSACTIONS),
-        of("transactions-100p", "transactions over 100 partitions", over(100), TRANSACTIONS),
-        of("queue-1m", "share group of 1", Task::Queue { members: 1 }, QUEUE),
-        of("queue-100m", "share group of 100", Task::Queue { members: 100 }, QUEUE),
-        of("rebalance", "consumer group of 5,000", Task::Rebalance { members: 5_000 }, REBALANCE),
+        of(
+            "transactions-1p",
+            "transactions over 1 partition",
+            over(1),
+            TRANSACTIONS,
+        ),
+        of(
+            "transactions-100p",
+            "transactions over 100 partitions",
+            over(100),
+            TRANSACTIONS,
+        ),
+        of(
+            "queue-1m",
+            "share group of 1",
+            Task::Queue { members: 1 },
+            QUEUE,
+        ),
+        of(
+            "queue-100m",
+            "share group of 100",
+            Task::Queue { members: 100 },
+            QUEUE,
+        ),
+        of(
+            "rebalance",
+            "consumer group of 5,000",
+            Task::Rebalance { members: 5_000 },
+            REBALANCE,
+        ),
     ]
 }

@@ -19,8 +19,12 @@ const MILLISECONDS: f64 = 0.001;
 pub(crate) const SYNCED_CONNECTIONS: [u32; 3] = [1, 4, 100];
 
 /// The batch sizes in bytes. The batches consist of 1 KB records.
-pub(crate) const SYNCED_SIZES: [(f64, &str); 4] =
-    [(1e3, "1 KB"), (16e3, "16 KB"), (64e3, "64 KB"), (1e6, "1 MB")];
+pub(crate) const SYNCED_SIZES: [(f64, &str); 4] = [
+    (1e3, "1 KB"),
+    (16e3, "16 KB"),
+    (64e3, "64 KB"),
+    (1e6, "1 MB"),
+];
 
 /// The names and titles of the synced scenarios: one row per batch size, one column per number of
 /// connections.
@@ -80,7 +84,12 @@ fn synced() -> Vec<Scenario> {
     const SHOWN: &[DisplayedMetric] = &[
         metric("requests_per_second", "acknowledgements", "acks/s"),
         metric("mb_per_second", "throughput", "MB/s"),
-        DisplayedMetric { key: "ack_p99_us", label: "p99", unit: "ms", scale: MILLISECONDS },
+        DisplayedMetric {
+            key: "ack_p99_us",
+            label: "p99",
+            unit: "ms",
+            scale: MILLISECONDS,
+        },
         DisplayedMetric {
             key: "device_share",
             label: "share of the limit for overwritten files",
@@ -141,14 +150,24 @@ fn partitions() -> Vec<Scenario> {
             scale: 100.0,
         },
         metric("mb_per_second", "produce to all partitions", "MB/s"),
-        metric("synced_mb_per_second", "the same with every batch synced", "MB/s"),
+        metric(
+            "synced_mb_per_second",
+            "the same with every batch synced",
+            "MB/s",
+        ),
     ];
     PARTITION_COUNTS
         .iter()
         .map(|&(count, title, name)| {
-            let load = Workload { partitions: count, ..produce_workload(16, 1000, 5) };
+            let load = Workload {
+                partitions: count,
+                ..produce_workload(16, 1000, 5)
+            };
             Scenario {
-                work: Work::Partitions { count, load: load.clone() },
+                work: Work::Partitions {
+                    count,
+                    load: load.clone(),
+                },
                 storage: StorageKind::Disk,
                 programs: if count > 10_000 { WALSER } else { BROKERS },
                 seconds_max: 2.0,
@@ -160,28 +179,71 @@ fn partitions() -> Vec<Scenario> {
 
 fn recovery() -> Vec<Scenario> {
     const SHOWN: &[DisplayedMetric] = &[
-        metric("killed_first_ack_ms", "kill -9 to an acknowledged produce", "ms"),
-        metric("killed_all_ms", "kill -9 to a response for every partition", "ms"),
+        metric(
+            "killed_first_ack_ms",
+            "kill -9 to an acknowledged produce",
+            "ms",
+        ),
+        metric(
+            "killed_all_ms",
+            "kill -9 to a response for every partition",
+            "ms",
+        ),
         metric("stop_ms", "clean stop", "ms"),
-        metric("clean_first_ack_ms", "clean start to an acknowledged produce", "ms"),
-        metric("clean_all_ms", "clean start to a response for every partition", "ms"),
+        metric(
+            "clean_first_ack_ms",
+            "clean start to an acknowledged produce",
+            "ms",
+        ),
+        metric(
+            "clean_all_ms",
+            "clean start to a response for every partition",
+            "ms",
+        ),
     ];
     let of = |name, title, bytes, programs| Scenario {
-        work: Work::Recovery { partitions: 10_000, bytes },
+        work: Work::Recovery {
+            partitions: 10_000,
+            bytes,
+        },
         storage: StorageKind::Disk,
         programs,
-        ..load_scenario(name, title, Section::Recovery, produce_workload(1, 1000, 1), SHOWN)
+        ..load_scenario(
+            name,
+            title,
+            Section::Recovery,
+            produce_workload(1, 1000, 1),
+            SHOWN,
+        )
     };
     vec![
-        of("recovery-10k", "10,000 partitions", 10_000 * 16_000, BROKERS),
-        of("recovery-10gib", "10,000 partitions, 10 GiB", 10 * GIB, WALSER),
+        of(
+            "recovery-10k",
+            "10,000 partitions",
+            10_000 * 16_000,
+            BROKERS,
+        ),
+        of(
+            "recovery-10gib",
+            "10,000 partitions, 10 GiB",
+            10 * GIB,
+            WALSER,
+        ),
     ]
 }
 
 fn compaction() -> Scenario {
     const SHOWN: &[DisplayedMetric] = &[
-        metric("cleaned_mb_per_cpu_second", "compacted per core", "MB/s, higher is better"),
-        metric("cleaned_mb_per_second", "compacted", "MB/s, higher is better"),
+        metric(
+            "cleaned_mb_per_cpu_second",
+            "compacted per core",
+            "MB/s, higher is better",
+        ),
+        metric(
+            "cleaned_mb_per_second",
+            "compacted",
+            "MB/s, higher is better",
+        ),
         DisplayedMetric {
             key: "alone_p99_us",
             label: "produce p99, idle cleaner",
@@ -204,7 +266,10 @@ fn compaction() -> Scenario {
         ..produce_workload(1, 1000, 1)
     };
     Scenario {
-        work: Work::Compaction { bytes: 3 * GIB / 2, load: load.clone() },
+        work: Work::Compaction {
+            bytes: 3 * GIB / 2,
+            load: load.clone(),
+        },
         storage: StorageKind::Disk,
         programs: BROKERS,
         ..super::load_scenario(
@@ -251,14 +316,25 @@ fn backlog() -> Scenario {
             unit: "ms",
             scale: MILLISECONDS,
         },
-        metric("synced_beside_to_alone", "p99 when synced, next to the scan to alone", "times"),
+        metric(
+            "synced_beside_to_alone",
+            "p99 when synced, next to the scan to alone",
+            "times",
+        ),
     ];
     let load = Workload {
-        batch: BatchShape { records: 1, value_bytes: 1000 },
+        batch: BatchShape {
+            records: 1,
+            value_bytes: 1000,
+        },
         ..end_to_end_workload(1_000.0, 1, 4)
     };
     Scenario {
-        work: Work::Backlog { bytes: 8 * GIB, cache_bytes: 4 * GIB, load: load.clone() },
+        work: Work::Backlog {
+            bytes: 8 * GIB,
+            cache_bytes: 4 * GIB,
+            load: load.clone(),
+        },
         storage: StorageKind::Disk,
         programs: BROKERS,
         ..super::load_scenario(

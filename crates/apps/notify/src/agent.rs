@@ -25,6 +25,9 @@ impl NotifyAgent {
     /// Wraps an agent. [`crate::attach`] must have been called for its gateway.
     #[must_use]
     pub fn new(agent: Agent) -> NotifyAgent {
-        NotifyAgent { ledgers: agent.gateway().extension(), agent }
+        NotifyAgent {
+            ledgers: agent.gateway().extension(),
+            agent,
+        }
     }
 }

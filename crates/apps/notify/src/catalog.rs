@@ -25,7 +25,11 @@ impl LedgerClient {
         template: &Definition,
     ) -> NotifyResult<()> {
         names.iter().try_for_each(|name| {
-            match self.channels.get(name).filter(|channel| channel.allows_app(app)) {
+            match self
+                .channels
+                .get(name)
+                .filter(|channel| channel.allows_app(app))
+            {
                 None => Err(invalid(format_args!(
                     "The application has no channel '{name}' in this node's notify.channels.file."
                 ))),
@@ -50,12 +54,18 @@ impl NotifyAgent {
 
     fn require_on_app(&self, action: Action, app: &str) -> NotifyResult<()> {
         check_name("The name of an application", app).map_err(invalid)?;
-        self.require(action, Resource::topic(&format!("{NOTIFY_APP_ACL_PREFIX}{app}")))?;
+        self.require(
+            action,
+            Resource::topic(&format!("{NOTIFY_APP_ACL_PREFIX}{app}")),
+        )?;
         Ok(self.require_node_available()?)
     }
 
     pub(crate) fn is_allowed_on_app(&self, action: Action, app: &str) -> bool {
-        self.is_allowed(action, Resource::topic(&format!("{NOTIFY_APP_ACL_PREFIX}{app}")))
+        self.is_allowed(
+            action,
+            Resource::topic(&format!("{NOTIFY_APP_ACL_PREFIX}{app}")),
+        )
     }
 
     /// Looks up the notification application `name`. Fails if it does not exist, or if the caller lacks the permission for `action` on it.
@@ -65,7 +75,11 @@ impl NotifyAgent {
         name: &str,
     ) -> NotifyResult<Arc<templates::App>> {
         self.require_on_app(action, name)?;
-        self.ledgers().catalog().app(name).cloned().ok_or_else(|| not_found("application", name))
+        self.ledgers()
+            .catalog()
+            .app(name)
+            .cloned()
+            .ok_or_else(|| not_found("application", name))
     }
 
     /// Lists the notification applications that the caller may describe, with their stats summed over all partitions.
@@ -74,16 +88,21 @@ impl NotifyAgent {
         let mut stats_by_app = BTreeMap::<String, NotifyStats>::new();
         let catalog = ledgers.catalog();
         let visible = Vec::from_iter(
-            catalog.apps().filter(|app| self.is_allowed_on_app(Action::Describe, &app.name)),
+            catalog
+                .apps()
+                .filter(|app| self.is_allowed_on_app(Action::Describe, &app.name)),
         );
         if visible.is_empty() {
             return Ok(Vec::new());
         }
 
-        let requests =
-            ledgers.partitions().map(|partition| ledgers.call_partition(partition, Request::Stats));
+        let requests = ledgers
+            .partitions()
+            .map(|partition| ledgers.call_partition(partition, Request::Stats));
         for reply in futures_util::future::try_join_all(Vec::from_iter(requests)).await? {
-            let Reply::Stats(partition_stats) = reply else { return Err(unexpected_reply()) };
+            let Reply::Stats(partition_stats) = reply else {
+                return Err(unexpected_reply());
+            };
             for (app, stats) in partition_stats {
                 *stats_by_app.entry(app).or_default() += stats;
             }
@@ -100,19 +119,33 @@ impl NotifyAgent {
     /// Deletes an application with its templates, users and messages.
     pub async fn delete_notify_app(&self, app: &str) -> NotifyResult<()> {
         self.authorized_app(Action::Delete, app)?;
-        self.change_catalog("DeleteNotifyApp", app, CatalogRequest::DeleteApp(app.to_owned())).await
+        self.change_catalog(
+            "DeleteNotifyApp",
+            app,
+            CatalogRequest::DeleteApp(app.to_owned()),
+        )
+        .await
     }
 
     /// Revokes all tokens of an application's users.
     pub async fn revoke_user_tokens(&self, app: &str) -> NotifyResult<()> {
         self.authorized_app(Action::Alter, app)?;
-        self.change_catalog("EndUserTokens", app, CatalogRequest::EndTokens(app.to_owned())).await
+        self.change_catalog(
+            "EndUserTokens",
+            app,
+            CatalogRequest::EndTokens(app.to_owned()),
+        )
+        .await
     }
 
     /// Lists the delivery channels, such as webhooks or mail, that an application may use for notifications. The application need not exist yet.
     pub fn notify_channels(&self, app: &str) -> NotifyResult<Vec<Channel>> {
         self.require_on_app(Action::Describe, app)?;
-        let allowed = self.ledgers().channels.iter().filter(|channel| channel.allows_app(app));
+        let allowed = self
+            .ledgers()
+            .channels
+            .iter()
+            .filter(|channel| channel.allows_app(app));
         Ok(allowed
             .map(|channel| Channel {
                 name: channel.name.clone(),
@@ -155,10 +188,13 @@ impl NotifyAgent {
         self.require_on_app(Action::Alter, app)?;
         let ledgers = self.ledgers();
         let definition = definition.validate_and_normalize()?;
-        let existing = ledgers.catalog().template(app, name).map(|template| Definition {
-            banned: definition.banned,
-            ..Definition::clone(&template.latest)
-        });
+        let existing = ledgers
+            .catalog()
+            .template(app, name)
+            .map(|template| Definition {
+                banned: definition.banned,
+                ..Definition::clone(&template.latest)
+            });
 
         // A change that only bans or unbans skips the checks, because a ban must work also after the settings have changed.
         if existing.as_ref() != Some(&definition) {
@@ -186,13 +222,16 @@ impl NotifyAgent {
             // Check against the local metadata first, so that an invalid request creates no topic.
             ledgers.catalog().changes_for(&request).map_err(invalid)?;
             Box::pin(self.ensure_notify_topic()).await?;
-            self.change_catalog("PutTemplate", &format!("{app}/{name}"), request).await
+            self.change_catalog("PutTemplate", &format!("{app}/{name}"), request)
+                .await
         };
         if let Err(failure) = storing.await {
             // Report a rejection that comes from a stale `if_version` as a conflict.
             let is_rejected = failure.error.is(Kind::Invalid);
             let conflict = if_version.and_then(|expected_version| {
-                ledgers.catalog().version_conflict(expected_version, app, name)
+                ledgers
+                    .catalog()
+                    .version_conflict(expected_version, app, name)
             });
             let conflict = conflict.filter(|_| is_rejected);
             return Err(conflict.map_or(failure, |reason| Kind::Conflict.error(reason).into()));
@@ -217,7 +256,10 @@ impl NotifyAgent {
     fn check_per_user_limits(&self, app: &str) -> Result<()> {
         let catalog = self.ledgers().catalog();
         let versions = |app: &str| {
-            catalog.templates(app).map(|template| template.latest_version() as usize).sum()
+            catalog
+                .templates(app)
+                .map(|template| template.latest_version() as usize)
+                .sum()
         };
         let require = |size: &dyn Fn(&str) -> usize, max: usize, what: &str| {
             let sizes = || catalog.apps().map(|app| (&app.name, size(&app.name)));
@@ -247,7 +289,10 @@ impl NotifyAgent {
         let allowed = &self.gateway().config().notify.long_term_categories;
         Kind::Invalid.ensure(
             definition.kind == ConsentKind::OneTime
-                || definition.category.as_ref().is_some_and(|category| allowed.contains(category)),
+                || definition
+                    .category
+                    .as_ref()
+                    .is_some_and(|category| allowed.contains(category)),
             format_args!(
                 "A long-term template needs a category of notify.long.term.categories: {}.",
                 allowed.join(", ")
@@ -257,8 +302,9 @@ impl NotifyAgent {
 
     async fn ensure_notify_topic(&self) -> Result<()> {
         let remote = &self.ledgers().remote;
-        let topic =
-            remote.ensure_topic(NOTIFY_TOPIC, remote.replicas.auto_create(NOTIFY_TOPIC)).await?;
+        let topic = remote
+            .ensure_topic(NOTIFY_TOPIC, remote.replicas.auto_create(NOTIFY_TOPIC))
+            .await?;
         Kind::Conflict.ensure(topic.internal, format_args!("An earlier release has created a topic {NOTIFY_TOPIC}. Notices need that name: delete it."))
     }
 
@@ -270,9 +316,14 @@ impl NotifyAgent {
         request: CatalogRequest,
     ) -> NotifyResult<()> {
         let changing = async {
-            Box::pin(self.ledgers().remote.node().change_notification_catalog(request))
-                .await?
-                .map_err(|reason| Kind::Invalid.error(reason))?;
+            Box::pin(
+                self.ledgers()
+                    .remote
+                    .node()
+                    .change_notification_catalog(request),
+            )
+            .await?
+            .map_err(|reason| Kind::Invalid.error(reason))?;
             self.ledgers.remote.wait_for_metadata_propagation().await;
             Ok(())
         };
@@ -282,7 +333,12 @@ impl NotifyAgent {
 
 fn template_view(template: &templates::Template, version: Option<u32>) -> NotifyResult<Template> {
     let version = version.unwrap_or(template.latest_version());
-    let definition =
-        template.version(version).ok_or_else(|| not_found("version", &version.to_string()))?;
-    Ok(Template { name: template.name.clone(), version, definition: Definition::clone(definition) })
+    let definition = template
+        .version(version)
+        .ok_or_else(|| not_found("version", &version.to_string()))?;
+    Ok(Template {
+        name: template.name.clone(),
+        version,
+        definition: Definition::clone(definition),
+    })
 }

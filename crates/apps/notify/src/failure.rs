@@ -41,18 +41,26 @@ pub(crate) fn invalid(message: impl Display) -> NotifyError {
 }
 
 pub(crate) fn not_found(what: &str, name: &str) -> NotifyError {
-    Kind::NotFound.error(format_args!("There is no {what} '{name}'.")).into()
+    Kind::NotFound
+        .error(format_args!("There is no {what} '{name}'."))
+        .into()
 }
 
 impl ErrorReason {
     pub(crate) fn into_error(self, kind: Kind, message: &str) -> NotifyError {
-        NotifyError { error: kind.error(message), reason: Some(self) }
+        NotifyError {
+            error: kind.error(message),
+            reason: Some(self),
+        }
     }
 }
 
 impl From<Error> for NotifyError {
     fn from(error: Error) -> NotifyError {
-        NotifyError { error, reason: None }
+        NotifyError {
+            error,
+            reason: None,
+        }
     }
 }
 
@@ -74,23 +82,27 @@ impl From<LedgerError> for NotifyError {
                 ErrorReason::NoConsent,
                 "The user has given no consent for this, or it is used up or withdrawn.",
             ),
-            LedgerError::SwitchedOff => {
-                with_reason(ErrorReason::SwitchedOff, "The user has switched all notices off.")
-            }
+            LedgerError::SwitchedOff => with_reason(
+                ErrorReason::SwitchedOff,
+                "The user has switched all notices off.",
+            ),
             LedgerError::Banned => with_reason(ErrorReason::Banned, "The template is banned."),
-            LedgerError::TooLate => {
-                with_reason(ErrorReason::TooLate, "It is too late: the message was sent.")
-            }
-            LedgerError::IdempotencyKeyReused => {
-                plain(Kind::Conflict, "The idempotency key was used for another request.")
-            }
+            LedgerError::TooLate => with_reason(
+                ErrorReason::TooLate,
+                "It is too late: the message was sent.",
+            ),
+            LedgerError::IdempotencyKeyReused => plain(
+                Kind::Conflict,
+                "The idempotency key was used for another request.",
+            ),
             LedgerError::NoFailedDelivery => plain(
                 Kind::Conflict,
                 "Only a delivery that is failed, unknown or expired can be resent.",
             ),
-            LedgerError::Deleted => {
-                plain(Kind::NotFound, "The application or the template was deleted.")
-            }
+            LedgerError::Deleted => plain(
+                Kind::NotFound,
+                "The application or the template was deleted.",
+            ),
             LedgerError::NoMessage => plain(Kind::NotFound, "The user has no such message."),
             LedgerError::TooManyConsents => plain(
                 Kind::Busy,
@@ -114,9 +126,10 @@ impl From<LedgerError> for NotifyError {
                     "A user makes at most {CHANGES_PER_MINUTE_MAX} changes of consent in a minute."
                 ),
             ),
-            LedgerError::StaleMetadata => {
-                plain(Kind::Unavailable, "A node has not heard of the template yet.")
-            }
+            LedgerError::StaleMetadata => plain(
+                Kind::Unavailable,
+                "A node has not heard of the template yet.",
+            ),
         }
     }
 }

@@ -36,7 +36,11 @@ pub enum Moment {
 
 /// A message for one user, or for all who have subscribed to an item.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "http", derive(schemars::JsonSchema), schemars(rename = "NewNotice"))]
+#[cfg_attr(
+    feature = "http",
+    derive(schemars::JsonSchema),
+    schemars(rename = "NewNotice")
+)]
 #[serde(deny_unknown_fields)]
 pub struct Sending {
     /// The user's id. A broadcast has none.
@@ -49,7 +53,10 @@ pub struct Sending {
     pub item: Option<String>,
     /// A value for each field: a text, a number or `{"value": ...}`.
     #[serde(default)]
-    #[cfg_attr(feature = "http", schemars(with = "BTreeMap<String, serde_json::Value>"))]
+    #[cfg_attr(
+        feature = "http",
+        schemars(with = "BTreeMap<String, serde_json::Value>")
+    )]
     pub data: Data,
     /// What a tap opens: a path, or an http or https URL.
     pub page: Option<String>,
@@ -67,19 +74,30 @@ pub struct Sending {
 
 /// The data for a preview.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "http", derive(schemars::JsonSchema), schemars(rename = "NoticeData"))]
+#[cfg_attr(
+    feature = "http",
+    derive(schemars::JsonSchema),
+    schemars(rename = "NoticeData")
+)]
 #[serde(deny_unknown_fields)]
 #[cfg(feature = "http")]
 pub struct Content {
     /// A value for each field.
     #[serde(default)]
-    #[cfg_attr(feature = "http", schemars(with = "BTreeMap<String, serde_json::Value>"))]
+    #[cfg_attr(
+        feature = "http",
+        schemars(with = "BTreeMap<String, serde_json::Value>")
+    )]
     pub data: Data,
 }
 
 /// Which waiting messages to cancel.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "http", derive(schemars::JsonSchema), schemars(rename = "NoticeCancellation"))]
+#[cfg_attr(
+    feature = "http",
+    derive(schemars::JsonSchema),
+    schemars(rename = "NoticeCancellation")
+)]
 #[serde(deny_unknown_fields)]
 pub struct Cancel {
     /// Their template.
@@ -95,7 +113,11 @@ pub struct Cancel {
 
 /// A user's answers for up to three templates of one kind.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "http", derive(schemars::JsonSchema), schemars(rename = "PromptAnswers"))]
+#[cfg_attr(
+    feature = "http",
+    derive(schemars::JsonSchema),
+    schemars(rename = "PromptAnswers")
+)]
 #[serde(deny_unknown_fields)]
 pub struct Prompted {
     /// The accepted templates.
@@ -128,9 +150,9 @@ pub(crate) fn check_id(what: &str, id: &str) -> NotifyResult<()> {
     match id {
         // A URL cannot name them, so nobody could export or erase such a user.
         "." | ".." => Err(invalid(format_args!("{what} must not be '{id}'."))),
-        _ if id.len() > ID_BYTES_MAX => {
-            Err(invalid(format_args!("{what} has more than {ID_BYTES_MAX} bytes.")))
-        }
+        _ if id.len() > ID_BYTES_MAX => Err(invalid(format_args!(
+            "{what} has more than {ID_BYTES_MAX} bytes."
+        ))),
         _ => Ok(()),
     }
 }
@@ -148,9 +170,9 @@ pub(crate) fn check_page(page: &str) -> NotifyResult<()> {
         .and_then(|prefix| prefix.split_once(':'))
         .map(|(scheme, _)| scheme.to_ascii_lowercase());
     match scheme.as_deref() {
-        _ if page.len() > PAGE_BYTES_MAX => {
-            Err(invalid(format_args!("The page has more than {PAGE_BYTES_MAX} bytes.")))
-        }
+        _ if page.len() > PAGE_BYTES_MAX => Err(invalid(format_args!(
+            "The page has more than {PAGE_BYTES_MAX} bytes."
+        ))),
         // A browser would take these for another host.
         None if page.trim_start().replace('\\', "/").starts_with("//") => {
             Err(invalid("A path must not begin with two slashes."))
@@ -183,10 +205,18 @@ pub(crate) fn values_as_text(data: &Data) -> Result<BTreeMap<String, String>, Fi
     };
 
     let bad_field = |name| {
-        FieldError::for_field(name, r#"Its value must be a text, a number or {"value": ...}."#)
+        FieldError::for_field(
+            name,
+            r#"Its value must be a text, a number or {"value": ...}."#,
+        )
     };
     data.iter()
-        .map(|(name, value)| Ok((name.clone(), text(value.get()).ok_or_else(|| bad_field(name))?)))
+        .map(|(name, value)| {
+            Ok((
+                name.clone(),
+                text(value.get()).ok_or_else(|| bad_field(name))?,
+            ))
+        })
         .collect()
 }
 
@@ -199,9 +229,9 @@ fn resolve_time(
 ) -> NotifyResult<Option<i64>> {
     match (moment, after_ms) {
         (Some(_), Some(_)) => Err(invalid(format_args!("Give only one of {names}."))),
-        (Some(Moment::Ms(ms)), None) => {
-            forms::time::check_plausible_ms(*ms).map(Some).map_err(invalid)
-        }
+        (Some(Moment::Ms(ms)), None) => forms::time::check_plausible_ms(*ms)
+            .map(Some)
+            .map_err(invalid),
         (Some(Moment::Date(text)), None) => {
             let ms = match text.trim().parse() {
                 Ok(ms) => forms::time::check_plausible_ms(ms),
@@ -229,12 +259,12 @@ impl Sending {
                 Err(invalid("A message is due within 400 days."))
             }
             expires if expires <= due => Err(invalid("The message would expire before it is due.")),
-            expires if expires <= now => {
-                Err(invalid("The message has expired already: its times lie in the past."))
-            }
-            expires if expires > due + SCHEDULE_AHEAD_MS_MAX => {
-                Err(invalid("A message expires within 400 days after it is due."))
-            }
+            expires if expires <= now => Err(invalid(
+                "The message has expired already: its times lie in the past.",
+            )),
+            expires if expires > due + SCHEDULE_AHEAD_MS_MAX => Err(invalid(
+                "A message expires within 400 days after it is due.",
+            )),
             expires => Ok((due, expires)),
         }
     }
@@ -256,8 +286,17 @@ impl Sending {
             expires_in_ms,
             channels,
         } = self;
-        let content =
-            (template, item, data, page, at, delay_ms, expires_at, expires_in_ms, channels);
+        let content = (
+            template,
+            item,
+            data,
+            page,
+            at,
+            delay_ms,
+            expires_at,
+            expires_in_ms,
+            channels,
+        );
         ledger::digest(&[&serde_json::to_vec(&content).unwrap_or_default()])
     }
 }
@@ -293,12 +332,18 @@ mod tests {
         };
         for (json, text) in [
             ("12.50", "12.50"),
-            (r#"{"value": 420000123420261227123456789}"#, "420000123420261227123456789"),
+            (
+                r#"{"value": 420000123420261227123456789}"#,
+                "420000123420261227123456789",
+            ),
             (r#""\u00e4""#, "ä"),
         ] {
             assert_eq!(read(json).as_deref(), Some(text));
         }
-        assert_eq!(["null", "[1]", r#"{"value": {"value": 1}}"#].map(read), [None, None, None]);
+        assert_eq!(
+            ["null", "[1]", r#"{"value": {"value": 1}}"#].map(read),
+            [None, None, None]
+        );
     }
 
     #[test]
@@ -307,7 +352,10 @@ mod tests {
         let times = |rest: &str| {
             let sending: Sending =
                 serde_json::from_str(&format!(r#"{{"template": "t", {rest}}}"#)).unwrap();
-            sending.due_and_expiry(NOW).ok().map(|(due, expires)| (due - NOW, expires - NOW))
+            sending
+                .due_and_expiry(NOW)
+                .ok()
+                .map(|(due, expires)| (due - NOW, expires - NOW))
         };
         assert_eq!(times(r#""delay_ms": 5, "expires_in_ms": 7"#), Some((5, 12)));
         assert_eq!(

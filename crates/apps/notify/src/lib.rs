@@ -41,7 +41,9 @@ pub use self::views::{
 pub fn attach(gateway: &Gateway, channels: Channels) {
     let internal_client = gateway.internal_client();
     let ledgers = Arc::new(LedgerClient::new(internal_client.clone(), channels));
-    internal_client.router.serve(&ledgers, LedgerClient::handle_request);
+    internal_client
+        .router
+        .serve(&ledgers, LedgerClient::handle_request);
     internal_client.run_coordinator(&ledgers.ledgers.coordinator);
     internal_client.spawn(sender::warn_about_stuck_deliveries(ledgers.clone()));
     for channel in ledgers.channels.iter() {

@@ -44,21 +44,35 @@ impl Cursor {
             .and_then(|bytes| postcard::from_bytes::<(u16, usize, String)>(&bytes).ok());
         let (partition, skip, user) =
             parts.ok_or_else(|| invalid("The cursor is none that a list has given."))?;
-        Ok(Cursor { partition: partition.into(), skip, key: ledger::user_key(app, &user) })
+        Ok(Cursor {
+            partition: partition.into(),
+            skip,
+            key: ledger::user_key(app, &user),
+        })
     }
 
     /// Moves on to `to`, a user's key and the count of its listed messages, or to the next partition if that is `None`.
     pub fn advance(&mut self, to: Option<(String, usize)>) {
         *self = match to {
-            Some((key, skip)) => Cursor { partition: self.partition, skip, key },
-            None => Cursor { partition: self.partition + 1, ..Cursor::default() },
+            Some((key, skip)) => Cursor {
+                partition: self.partition,
+                skip,
+                key,
+            },
+            None => Cursor {
+                partition: self.partition + 1,
+                ..Cursor::default()
+            },
         };
     }
 
     /// Makes a page of `items`, with this cursor encoded as the start of the next page. There is no next page once the cursor is past the last partition.
     pub fn into_page<T>(self, ledgers: &LedgerClient, items: Vec<T>) -> Paged<T> {
-        let parts =
-            (u16::try_from(self.partition).unwrap_or(u16::MAX), self.skip, user_id_of(&self.key));
+        let parts = (
+            u16::try_from(self.partition).unwrap_or(u16::MAX),
+            self.skip,
+            user_id_of(&self.key),
+        );
         let next = ledgers
             .partitions()
             .contains(&self.partition)
@@ -72,9 +86,9 @@ impl LedgerClient {
     pub(crate) fn key_or_random(&self, key: Option<&[u8]>) -> NotifyResult<Vec<u8>> {
         match key {
             Some(key) if (1..=KEY_BYTES_MAX).contains(&key.len()) => Ok(key.to_vec()),
-            Some(_) => {
-                Err(invalid(format_args!("An idempotency key has 1 to {KEY_BYTES_MAX} bytes.")))
-            }
+            Some(_) => Err(invalid(format_args!(
+                "An idempotency key has 1 to {KEY_BYTES_MAX} bytes."
+            ))),
             None => Ok(self.remote.node().env.random.id().to_vec()),
         }
     }
@@ -87,8 +101,9 @@ impl LedgerClient {
         sending.page.iter().try_for_each(|page| check_page(page))?;
 
         let version = sending.version.unwrap_or(template.latest_version());
-        let definition =
-            template.version(version).ok_or_else(|| not_found("version", &version.to_string()))?;
+        let definition = template
+            .version(version)
+            .ok_or_else(|| not_found("version", &version.to_string()))?;
 
         // The template's channels were checked with it. A node that lacks one for a while must not reject messages.
         let channels = match &sending.channels {
@@ -147,7 +162,13 @@ impl LedgerClient {
 }
 
 fn quota_bytes(message: &ledger::Message) -> usize {
-    message.values.iter().chain(&message.item).chain(&message.page).map(String::len).sum::<usize>()
+    message
+        .values
+        .iter()
+        .chain(&message.item)
+        .chain(&message.page)
+        .map(String::len)
+        .sum::<usize>()
         + size_of::<MessageId>()
 }
 
@@ -164,17 +185,24 @@ impl NotifyAgent {
         let app = self.authorized_app(Action::Write, app)?;
         let app_user = AppUser::new(
             app,
-            sending.user.as_deref().ok_or_else(|| invalid("A message needs a user."))?,
+            sending
+                .user
+                .as_deref()
+                .ok_or_else(|| invalid("A message needs a user."))?,
         )?;
         let effective_key = ledgers.key_or_random(key)?;
 
         match ledgers.build_message(&app_user.app.name, sending) {
             Ok(message) => {
-                self.charge_quota_and_wait(QuotaKind::Produce, quota_bytes(&message)).await;
+                self.charge_quota_and_wait(QuotaKind::Produce, quota_bytes(&message))
+                    .await;
                 let (message, is_new) = ledgers
                     .call_for_message(
                         &app_user,
-                        UserOperation::Send(NewMessage { idempotency_key: effective_key, message }),
+                        UserOperation::Send(NewMessage {
+                            idempotency_key: effective_key,
+                            message,
+                        }),
                     )
                     .await?;
                 // Without a key from the caller, a duplicate can only be a retry of this same call inside the cluster.
@@ -234,7 +262,9 @@ impl NotifyAgent {
 
         let bytes = quota_bytes(&new_message.message);
         self.charge_quota_and_wait(QuotaKind::Produce, bytes).await;
-        let counts = ledgers.scan_all(&app, &Scan::Broadcast(new_message)).await?;
+        let counts = ledgers
+            .scan_all(&app, &Scan::Broadcast(new_message))
+            .await?;
 
         // Charge for all copies afterwards. The caller's next request waits for that.
         self.charge_quota(
@@ -252,7 +282,12 @@ impl NotifyAgent {
     pub async fn cancel_notices(
         &self,
         app: &str,
-        Cancel { template, item, user, all_users }: Cancel,
+        Cancel {
+            template,
+            item,
+            user,
+            all_users,
+        }: Cancel,
     ) -> NotifyResult<Cancelled> {
         let ledgers = self.ledgers();
         let app = self.authorized_app(Action::Write, app)?;
@@ -261,8 +296,10 @@ impl NotifyAgent {
             return Err(invalid("Give either a user, or all_users as true."));
         }
 
-        let cancellation =
-            Cancellation { template: ledgers.template(&app.name, &template)?.id, item };
+        let cancellation = Cancellation {
+            template: ledgers.template(&app.name, &template)?.id,
+            item,
+        };
         let Some(user) = user else {
             return Ok(ledgers
                 // The random number is the request's id, by which a partition recognizes a retry.
@@ -272,7 +309,10 @@ impl NotifyAgent {
         };
 
         match ledgers
-            .call_user(&AppUser::new(app, &user)?, UserOperation::Cancel(cancellation))
+            .call_user(
+                &AppUser::new(app, &user)?,
+                UserOperation::Cancel(cancellation),
+            )
             .await?
         {
             Reply::Counts(counts, _) => Ok(counts.into()),
@@ -282,7 +322,8 @@ impl NotifyAgent {
 
     /// Cancels one message. The response has its data only if the caller may read it.
     pub async fn cancel_notice(&self, app: &str, user: &str, id: &str) -> NotifyResult<Message> {
-        self.change_notice(app, user, UserOperation::CancelOne(parse_message_id(id)?)).await
+        self.change_notice(app, user, UserOperation::CancelOne(parse_message_id(id)?))
+            .await
     }
 
     /// Retries a message's delivery through `channel`, after that has been given up.
@@ -293,7 +334,12 @@ impl NotifyAgent {
         id: &str,
         channel: String,
     ) -> NotifyResult<Message> {
-        self.change_notice(app, user, UserOperation::Resend(parse_message_id(id)?, channel)).await
+        self.change_notice(
+            app,
+            user,
+            UserOperation::Resend(parse_message_id(id)?, channel),
+        )
+        .await
     }
 
     /// Applies `operation` to one notification message of a user, and returns the message. Its data, its link and its attempt log are left out unless the caller may read them.
@@ -312,7 +358,10 @@ impl NotifyAgent {
             .await?;
         if !self.is_allowed_on_app(Action::Read, app) {
             (message.data, message.page) = Default::default();
-            message.deliveries.iter_mut().for_each(|delivery| delivery.log.clear());
+            message
+                .deliveries
+                .iter_mut()
+                .for_each(|delivery| delivery.log.clear());
         }
         Ok(message)
     }
@@ -348,9 +397,14 @@ impl NotifyAgent {
             && ledgers.partitions().contains(&position.partition)
             && !deadline.has_passed()
         {
-            let scan = Scan::Messages { filter, skip: position.skip, limit: limit - items.len() };
-            let Reply::Messages(messages, next) =
-                ledgers.scan_step(position.partition, &app, position.key.clone(), scan).await?
+            let scan = Scan::Messages {
+                filter,
+                skip: position.skip,
+                limit: limit - items.len(),
+            };
+            let Reply::Messages(messages, next) = ledgers
+                .scan_step(position.partition, &app, position.key.clone(), scan)
+                .await?
             else {
                 return Err(unexpected_reply());
             };

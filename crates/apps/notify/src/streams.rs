@@ -55,16 +55,18 @@ impl LedgerClient {
     async fn watch_inboxes(self: Arc<LedgerClient>, partition: i32) {
         let mut cursor = None;
         loop {
-            let Ok(Reply::InboxChanges(next, changed_users)) =
-                self.call_partition(partition, Request::InboxChanges(cursor)).await
+            let Ok(Reply::InboxChanges(next, changed_users)) = self
+                .call_partition(partition, Request::InboxChanges(cursor))
+                .await
             else {
                 sleep(RETRY_BACKOFF).await;
                 continue;
             };
 
             cursor = Some(next);
-            if let Some(InboxWatch { wakeups_by_user, .. }) =
-                self.inbox_watches.lock().get(&partition)
+            if let Some(InboxWatch {
+                wakeups_by_user, ..
+            }) = self.inbox_watches.lock().get(&partition)
             {
                 match changed_users {
                     Some(changed_users) => changed_users
@@ -73,9 +75,10 @@ impl LedgerClient {
                         .flatten()
                         .for_each(|wakeup| wakeup.notify_one()),
                     // The leader cannot tell which inboxes have changed, as after a failover, so wake all.
-                    None => {
-                        wakeups_by_user.values().flatten().for_each(|wakeup| wakeup.notify_one())
-                    }
+                    None => wakeups_by_user
+                        .values()
+                        .flatten()
+                        .for_each(|wakeup| wakeup.notify_one()),
                 }
             }
             sleep(CHANGE_BATCH_PAUSE).await;
@@ -94,7 +97,9 @@ impl Subscriber {
             let mut watches = ledgers.inbox_watches.lock();
             let start = || InboxWatch {
                 wakeups_by_user: HashMap::new(),
-                task: ledgers.remote.spawn(ledgers.clone().watch_inboxes(partition)),
+                task: ledgers
+                    .remote
+                    .spawn(ledgers.clone().watch_inboxes(partition)),
             };
             let wakeups = watches
                 .entry(partition)
@@ -120,12 +125,22 @@ impl Subscriber {
         };
 
         // The stream is registered before this read, so no later notice is missed.
-        let Inbox { items: newest, unread, .. } =
-            Box::pin(stream.subscriber.read_inbox(ReadSelection::InboxBefore(i64::MAX, 1))).await?;
+        let Inbox {
+            items: newest,
+            unread,
+            ..
+        } = Box::pin(
+            stream
+                .subscriber
+                .read_inbox(ReadSelection::InboxBefore(i64::MAX, 1)),
+        )
+        .await?;
         let end = newest.first().map_or(0, |notice| notice.position);
         stream.position = after.map_or(end, |after| after.min(end));
         stream.unread = unread;
-        stream.events.push_back(InboxEvent::Ready(unread, stream.position));
+        stream
+            .events
+            .push_back(InboxEvent::Ready(unread, stream.position));
         if stream.position < end {
             stream.wakeup.notify_one();
         }
@@ -138,7 +153,12 @@ impl InboxStream {
     pub async fn next(&mut self) -> InboxEvent {
         let idle_deadline = Deadline::after(IDLE_PERIOD);
         loop {
-            let Subscriber { ledgers, app_user, expires, .. } = &self.subscriber;
+            let Subscriber {
+                ledgers,
+                app_user,
+                expires,
+                ..
+            } = &self.subscriber;
             let token_ms_left = u64::try_from(expires - ledgers.remote.now_ms()).unwrap_or(0);
             if token_ms_left == 0
                 || self.subscriber.is_revoked()
@@ -171,8 +191,14 @@ impl InboxStream {
 
     /// Reads the next notices after the stream's position, and queues them as events, with any change of the unread count.
     async fn fetch_events(&mut self) -> NotifyResult<()> {
-        let Inbox { items: notices, unread, next } =
-            self.subscriber.read_inbox(ReadSelection::InboxAfter(self.position, PAGE_SIZE)).await?;
+        let Inbox {
+            items: notices,
+            unread,
+            next,
+        } = self
+            .subscriber
+            .read_inbox(ReadSelection::InboxAfter(self.position, PAGE_SIZE))
+            .await?;
         if let Some(last) = notices.last() {
             self.position = last.position;
         }
@@ -181,7 +207,8 @@ impl InboxStream {
             self.wakeup.notify_one();
         }
 
-        self.events.extend(notices.into_iter().map(Box::new).map(InboxEvent::Notice));
+        self.events
+            .extend(notices.into_iter().map(Box::new).map(InboxEvent::Notice));
         if self.unread != unread {
             self.unread = unread;
             self.events.push_back(InboxEvent::Unread(unread));
@@ -195,14 +222,19 @@ impl Drop for InboxStream {
     fn drop(&mut self) {
         let mut watches = self.subscriber.ledgers.inbox_watches.lock();
         let (partition, user_hash) = (self.partition, self.user_hash);
-        let Some(watch) = watches.get_mut(&partition) else { return };
+        let Some(watch) = watches.get_mut(&partition) else {
+            return;
+        };
         let wakeups = watch.wakeups_by_user.entry(user_hash).or_default();
         wakeups.retain(|wakeup| !Arc::ptr_eq(wakeup, &self.wakeup));
         if wakeups.is_empty() {
             watch.wakeups_by_user.remove(&user_hash);
         }
         if watch.wakeups_by_user.is_empty() {
-            watches.remove(&partition).and_then(|watch| watch.task).inspect(|task| task.abort());
+            watches
+                .remove(&partition)
+                .and_then(|watch| watch.task)
+                .inspect(|task| task.abort());
         }
     }
 }

@@ -74,10 +74,10 @@ impl Subscriber {
 
     /// Whether the user was erased after the token was made.
     fn is_erased(&self) -> bool {
-        self.ledgers
-            .catalog()
-            .erased_at(&tokens::erasure_tag(&self.app_user.app, &self.app_user.user))
-            > self.erased_at
+        self.ledgers.catalog().erased_at(&tokens::erasure_tag(
+            &self.app_user.app,
+            &self.app_user.user,
+        )) > self.erased_at
     }
 }
 
@@ -95,13 +95,23 @@ impl NotifyAgent {
             tokens::verify(&self.ledgers.catalog(), token).ok_or_else(bad_token)?;
         let (epoch, expires, erased_at, issuer) = match grant {
             Grant::User { epoch, expires } => (epoch, expires, None, Issuer::Unknown),
-            Grant::AfterErasure { epoch, expires, erased_at } => {
-                (epoch, expires, Some(erased_at), Issuer::Unknown)
-            }
-            Grant::Issued { epoch, expires, erased_at, login: None } => {
-                (epoch, expires, erased_at, Issuer::Anonymous)
-            }
-            Grant::Issued { epoch, expires, erased_at, login: Some(sealed) } => {
+            Grant::AfterErasure {
+                epoch,
+                expires,
+                erased_at,
+            } => (epoch, expires, Some(erased_at), Issuer::Unknown),
+            Grant::Issued {
+                epoch,
+                expires,
+                erased_at,
+                login: None,
+            } => (epoch, expires, erased_at, Issuer::Anonymous),
+            Grant::Issued {
+                epoch,
+                expires,
+                erased_at,
+                login: Some(sealed),
+            } => {
                 let (login, address) = tokens::unseal(&app, &sealed).ok_or_else(bad_token)?;
                 (epoch, expires, erased_at, Issuer::Login(login, address))
             }
@@ -120,7 +130,11 @@ impl NotifyAgent {
             erased_at,
             issuer,
         };
-        if subscriber.is_revoked() { Err(bad_token()) } else { Ok(subscriber) }
+        if subscriber.is_revoked() {
+            Err(bad_token())
+        } else {
+            Ok(subscriber)
+        }
     }
 
     /// Checks the token of a mail's unsubscribe link, and changes nothing. Returns the title of its template, unless that was deleted.
@@ -129,7 +143,9 @@ impl NotifyAgent {
         let Some((_, _, Grant::Unsubscribe(template))) = tokens::verify(&catalog, token) else {
             return Err(bad_token());
         };
-        Ok(catalog.by_id(template).map(|template| template.latest.title.clone()))
+        Ok(catalog
+            .by_id(template)
+            .map(|template| template.latest.title.clone()))
     }
 
     /// Checks the token of a mail's unsubscribe link, and withdraws the user's consents to its template. Returns the template's title, unless it was deleted.
@@ -146,7 +162,9 @@ impl NotifyAgent {
                 UserOperation::Withdraw(template, None, Origin::Mail),
             )
             .await?;
-        Ok(catalog.by_id(template).map(|template| template.latest.title.clone()))
+        Ok(catalog
+            .by_id(template)
+            .map(|template| template.latest.title.clone()))
     }
 }
 
@@ -162,17 +180,26 @@ impl LedgerClient {
         // Take one more than the limit, to notice a list that is too long.
         let names = Vec::from_iter(names.take(PROMPT_MAX + 1));
         if !(1..=PROMPT_MAX).contains(&names.len()) {
-            return Err(invalid(format_args!("A prompt has 1 to {PROMPT_MAX} templates.")));
+            return Err(invalid(format_args!(
+                "A prompt has 1 to {PROMPT_MAX} templates."
+            )));
         }
 
         let mut templates: Vec<(Arc<Template>, Option<Answer>)> = Vec::new();
         for name in names {
             let template = self.template(app, name)?;
             if templates.iter().any(|(other, _)| other.id == template.id) {
-                return Err(invalid(format_args!("The prompt has the template '{name}' twice.")));
+                return Err(invalid(format_args!(
+                    "The prompt has the template '{name}' twice."
+                )));
             }
-            if templates.iter().any(|(other, _)| other.latest.kind != template.latest.kind) {
-                return Err(invalid("A prompt has either one-time or long-term templates."));
+            if templates
+                .iter()
+                .any(|(other, _)| other.latest.kind != template.latest.kind)
+            {
+                return Err(invalid(
+                    "A prompt has either one-time or long-term templates.",
+                ));
             }
 
             let has_duplicate_title = templates.iter().any(|(other, answer)| {
@@ -199,7 +226,11 @@ impl LedgerClient {
         check_item(answers.item.as_ref())?;
         let offered = self.resolve_prompt(
             &app_user.app.name,
-            answers.accept.iter().chain(&answers.reject).map(String::as_str),
+            answers
+                .accept
+                .iter()
+                .chain(&answers.reject)
+                .map(String::as_str),
         )?;
         let mut results = BTreeMap::from_iter(
             offered
@@ -211,13 +242,19 @@ impl LedgerClient {
         let is_recorded = |(template, answer): &&(Arc<Template>, Option<Answer>)| {
             answer.is_none() || answers.reject.contains(&template.name)
         };
-        let to_record =
-            Vec::from_iter(offered.iter().filter(is_recorded).map(|(template, _)| template));
+        let to_record = Vec::from_iter(
+            offered
+                .iter()
+                .filter(is_recorded)
+                .map(|(template, _)| template),
+        );
 
         // The request id includes the templates' ids, so a key that was used before a template was deleted counts anew.
         let ids = BTreeSet::from_iter(to_record.iter().map(|template| template.id.to_be_bytes()));
-        let request_id =
-            ledger::digest(&[&self.key_or_random(key)?, Vec::from_iter(ids).as_flattened()]);
+        let request_id = ledger::digest(&[
+            &self.key_or_random(key)?,
+            Vec::from_iter(ids).as_flattened(),
+        ]);
         if !to_record.is_empty() {
             let templates = to_record
                 .iter()
@@ -243,7 +280,9 @@ impl LedgerClient {
             };
 
             for (template, accepts) in to_record.into_iter().zip(accepted) {
-                results.entry(template.name.clone()).or_insert(accepts.into());
+                results
+                    .entry(template.name.clone())
+                    .or_insert(accepts.into());
             }
         }
         Ok(Results { results })
@@ -261,11 +300,22 @@ impl Subscriber {
     async fn read_user(
         &self,
         selection: ReadSelection,
-    ) -> NotifyResult<(UserProfile, Vec<(ledger::MessageId, ledger::Message)>, usize)> {
-        match self.ledgers.call_user(&self.app_user, UserOperation::Read(selection)).await? {
-            Reply::User { profile, messages, unread, .. } => {
-                Ok((*profile.unwrap_or_default(), messages, unread))
-            }
+    ) -> NotifyResult<(
+        UserProfile,
+        Vec<(ledger::MessageId, ledger::Message)>,
+        usize,
+    )> {
+        match self
+            .ledgers
+            .call_user(&self.app_user, UserOperation::Read(selection))
+            .await?
+        {
+            Reply::User {
+                profile,
+                messages,
+                unread,
+                ..
+            } => Ok((*profile.unwrap_or_default(), messages, unread)),
             _ => Err(unexpected_reply()),
         }
     }
@@ -281,8 +331,9 @@ impl Subscriber {
         let (consents, choices) = views::consents_and_choices(&catalog, &profile);
         let app = self.app_user.app.name.clone();
         let user = self.app_user.user.clone();
-        let waiting =
-            views::to_views(waiting, |(id, message)| Upcoming::from_stored(&catalog, id, message))?;
+        let waiting = views::to_views(waiting, |(id, message)| {
+            Upcoming::from_stored(&catalog, id, message)
+        })?;
         Ok(Standing {
             app,
             user,
@@ -298,14 +349,22 @@ impl Subscriber {
     pub async fn prompt(&self, templates: &str) -> NotifyResult<Prompt> {
         let offered = self.ledgers.resolve_prompt(
             &self.app_user.app.name,
-            templates.split(',').map(str::trim).filter(|name| !name.is_empty()),
+            templates
+                .split(',')
+                .map(str::trim)
+                .filter(|name| !name.is_empty()),
         )?;
         let (profile, ..) = self.read_user(ReadSelection::Profile).await?;
         let question = |(template, answer): (Arc<Template>, Option<Answer>)| Question {
             template: template.name.clone(),
             title: template.latest.title.clone(),
             kind: template.latest.kind,
-            labels: template.latest.fields.iter().map(|field| field.label().to_owned()).collect(),
+            labels: template
+                .latest
+                .fields
+                .iter()
+                .map(|field| field.label().to_owned())
+                .collect(),
             answer: answer.or_else(|| {
                 profile
                     .saved_answers
@@ -326,7 +385,9 @@ impl Subscriber {
         prompted: &Prompted,
         key: Option<&[u8]>,
     ) -> NotifyResult<Results> {
-        self.ledgers.record_answers(&self.app_user, prompted, Origin::User, key).await
+        self.ledgers
+            .record_answers(&self.app_user, prompted, Origin::User, key)
+            .await
     }
 
     /// Withdraws the end user's consents to a notification template, and cancels their scheduled messages.
@@ -350,33 +411,53 @@ impl Subscriber {
     /// Forgets the remembered answer to a template.
     pub async fn forget_saved_answer(&self, template: &str) -> NotifyResult<()> {
         self.ledgers
-            .call_user(&self.app_user, UserOperation::ForgetAnswer(self.template_id(template)?))
+            .call_user(
+                &self.app_user,
+                UserOperation::ForgetAnswer(self.template_id(template)?),
+            )
             .await
             .map(drop)
     }
 
     /// Sets the master switch.
     pub async fn set_enabled(&self, is_on: bool) -> NotifyResult<()> {
-        self.ledgers.call_user(&self.app_user, UserOperation::SetEnabled(is_on)).await.map(drop)
+        self.ledgers
+            .call_user(&self.app_user, UserOperation::SetEnabled(is_on))
+            .await
+            .map(drop)
     }
 
     /// Cancels a waiting message.
     pub async fn cancel(&self, id: &str) -> NotifyResult<()> {
         self.ledgers
-            .call_user(&self.app_user, UserOperation::CancelOne(parse_message_id(id)?))
+            .call_user(
+                &self.app_user,
+                UserOperation::CancelOne(parse_message_id(id)?),
+            )
             .await
             .map(drop)
     }
 
     /// The notices before a position, the newest first.
     pub async fn inbox(&self, before: Option<i64>, limit: usize) -> NotifyResult<Inbox> {
-        self.read_inbox(ReadSelection::InboxBefore(before.unwrap_or(i64::MAX), limit)).await
+        self.read_inbox(ReadSelection::InboxBefore(
+            before.unwrap_or(i64::MAX),
+            limit,
+        ))
+        .await
     }
 
     /// Reads and renders a page of the user's inbox, before or after a position. The page ends early once its texts pass `PAGE_BYTES_MAX`.
     pub(crate) async fn read_inbox(&self, selection: ReadSelection) -> NotifyResult<Inbox> {
-        let Reply::User { messages, unread, has_more, .. } =
-            self.ledgers.call_user(&self.app_user, UserOperation::Read(selection)).await?
+        let Reply::User {
+            messages,
+            unread,
+            has_more,
+            ..
+        } = self
+            .ledgers
+            .call_user(&self.app_user, UserOperation::Read(selection))
+            .await?
         else {
             return Err(unexpected_reply());
         };
@@ -402,7 +483,11 @@ impl Subscriber {
 
         let has_next_page = has_more || messages.len() > 0;
         Ok(Inbox {
-            next: if has_next_page { items.last().map(|notice| notice.position) } else { None },
+            next: if has_next_page {
+                items.last().map(|notice| notice.position)
+            } else {
+                None
+            },
             items,
             unread,
         })
@@ -412,9 +497,16 @@ impl Subscriber {
     pub async fn mark_read(&self, ids: &[String], until: i64) -> NotifyResult<usize> {
         let ids = ids
             .iter()
-            .map(|id| id.parse().map_err(|()| invalid("An id has 24 hexadecimal digits.")))
+            .map(|id| {
+                id.parse()
+                    .map_err(|()| invalid("An id has 24 hexadecimal digits."))
+            })
             .collect::<NotifyResult<_>>()?;
-        match self.ledgers.call_user(&self.app_user, UserOperation::MarkRead(ids, until)).await? {
+        match self
+            .ledgers
+            .call_user(&self.app_user, UserOperation::MarkRead(ids, until))
+            .await?
+        {
             Reply::User { unread, .. } => Ok(unread),
             _ => Err(unexpected_reply()),
         }

@@ -25,10 +25,19 @@ pub(crate) enum Grant {
     /// Withdrawing the consents to the template with this id.
     Unsubscribe(u32),
     /// [`Grant::User`] for a user who has returned after the erasure at this time.
-    AfterErasure { epoch: u32, expires: i64, erased_at: i64 },
+    AfterErasure {
+        epoch: u32,
+        expires: i64,
+        erased_at: i64,
+    },
     /// All that a user can do, until a time, until the application's epoch changes, or until the
     /// login that made the token ends. `login` is from [`seal`], and `None` without authentication.
-    Issued { epoch: u32, expires: i64, erased_at: Option<i64>, login: Option<Vec<u8>> },
+    Issued {
+        epoch: u32,
+        expires: i64,
+        erased_at: Option<i64>,
+        login: Option<Vec<u8>>,
+    },
 }
 
 pub(crate) fn to_base64(bytes: &[u8]) -> String {
@@ -36,7 +45,9 @@ pub(crate) fn to_base64(bytes: &[u8]) -> String {
 }
 
 pub(crate) fn from_base64(text: &str) -> Option<Vec<u8>> {
-    URL_SAFE_NO_PAD.decode(Some(text).filter(|text| text.len() <= TOKEN_BYTES_MAX)?).ok()
+    URL_SAFE_NO_PAD
+        .decode(Some(text).filter(|text| text.len() <= TOKEN_BYTES_MAX)?)
+        .ok()
 }
 
 fn signing_key(app: &App) -> hmac::Key {
@@ -47,7 +58,11 @@ fn signing_key(app: &App) -> hmac::Key {
 /// text.
 pub(crate) fn erasure_tag(app: &App, user: &str) -> UserTag {
     let signature = hmac::sign(&signing_key(app), format!("erased {user}").as_bytes());
-    signature.as_ref().first_chunk().copied().unwrap_or_default()
+    signature
+        .as_ref()
+        .first_chunk()
+        .copied()
+        .unwrap_or_default()
 }
 
 /// Encrypts a login and its address for a token, because end users have no business knowing the broker's users.
@@ -71,7 +86,9 @@ pub(crate) fn verify(catalog: &TemplateCatalog, token: &str) -> Option<(Arc<App>
     let (claims, signature) = bytes.split_last_chunk::<SIGNATURE_BYTES>()?;
     let (grant, app, user): (Grant, &str, String) = postcard::from_bytes(claims).ok()?;
     let app = catalog.app(app)?;
-    hmac::verify(&signing_key(app), claims, signature).ok().map(|()| (app.clone(), user, grant))
+    hmac::verify(&signing_key(app), claims, signature)
+        .ok()
+        .map(|()| (app.clone(), user, grant))
 }
 
 #[cfg(test)]
@@ -84,15 +101,26 @@ mod tests {
 
     #[test]
     fn a_token_with_any_bit_changed_or_of_an_earlier_application_is_refused() {
-        let app = App { id: 1, name: "a".repeat(64), secret: Secret([7; 32]), token_epoch: 0 };
+        let app = App {
+            id: 1,
+            name: "a".repeat(64),
+            secret: Secret([7; 32]),
+            token_epoch: 0,
+        };
         let mut catalog = TemplateCatalog::default();
         let user = "u".repeat(128);
         let key_id = "k".repeat(32);
-        let method = AuthMethod::Certificate { key_id, issued_ms: i64::MAX };
+        let method = AuthMethod::Certificate {
+            key_id,
+            issued_ms: i64::MAX,
+        };
         let login = Login::new(&Policy::default(), &"n".repeat(NAME_BYTES_MAX), method).unwrap();
         let login = (login, IpAddr::from([0xffff; 8]));
         let sealed = seal(&app, &login).unwrap();
-        assert!(!sealed.windows(8).any(|part| part == b"nnnnnnnn"), "the name is readable");
+        assert!(
+            !sealed.windows(8).any(|part| part == b"nnnnnnnn"),
+            "the name is readable"
+        );
         assert_eq!(unseal(&app, &sealed), Some(login));
 
         let grant = Grant::Issued {
@@ -104,16 +132,28 @@ mod tests {
         catalog.apply(&CatalogChange::App(app.clone()));
 
         let token = sign(&app, &user, grant.clone());
-        assert_eq!(verify(&catalog, &token), Some((Arc::new(app.clone()), user, grant)));
+        assert_eq!(
+            verify(&catalog, &token),
+            Some((Arc::new(app.clone()), user, grant))
+        );
         let bytes = from_base64(&token).unwrap();
         for bit in 0..8 * bytes.len() {
             let mut changed = bytes.clone();
             changed[bit / 8] ^= 1 << (bit % 8);
             assert_eq!(verify(&catalog, &to_base64(&changed)), None, "bit {bit}");
-            assert_eq!(verify(&catalog, &to_base64(&bytes[..bit / 8])), None, "{} bytes", bit / 8);
+            assert_eq!(
+                verify(&catalog, &to_base64(&bytes[..bit / 8])),
+                None,
+                "{} bytes",
+                bit / 8
+            );
         }
 
-        catalog.apply(&CatalogChange::App(App { id: 2, secret: Secret([8; 32]), ..app }));
+        catalog.apply(&CatalogChange::App(App {
+            id: 2,
+            secret: Secret([8; 32]),
+            ..app
+        }));
         assert_eq!(verify(&catalog, &token), None);
     }
 }

@@ -29,19 +29,32 @@ impl NotifyAgent {
             .filter(|ms| (1..=TOKEN_MS_MAX).contains(ms));
         let lifetime_ms = lifetime_ms
             .ok_or_else(|| invalid(format_args!("A token lives for 1 to {TOKEN_MS_MAX} ms.")))?;
-        let expires = self.ledgers().remote.now_ms().saturating_add_unsigned(lifetime_ms);
+        let expires = self
+            .ledgers()
+            .remote
+            .now_ms()
+            .saturating_add_unsigned(lifetime_ms);
 
         // The token ends when the application revokes all tokens, which raises this epoch, or when the user is erased again.
         let epoch = app_user.app.token_epoch;
-        let erased_at =
-            self.ledgers().catalog().erased_at(&tokens::erasure_tag(&app_user.app, user));
+        let erased_at = self
+            .ledgers()
+            .catalog()
+            .erased_at(&tokens::erasure_tag(&app_user.app, user));
         let encrypted_login = self.caller().login().map(|login| {
             tokens::seal(&app_user.app, &(login.clone(), self.caller().address()))
                 .ok_or_else(|| invalid("The login fits into no token."))
         });
-        let grant =
-            Grant::Issued { epoch, expires, erased_at, login: encrypted_login.transpose()? };
-        Ok(Token { token: tokens::sign(&app_user.app, user, grant), expires })
+        let grant = Grant::Issued {
+            epoch,
+            expires,
+            erased_at,
+            login: encrypted_login.transpose()?,
+        };
+        Ok(Token {
+            token: tokens::sign(&app_user.app, user, grant),
+            expires,
+        })
     }
 
     /// Lists a page of an application's end users, by partition and id.
@@ -78,8 +91,14 @@ impl NotifyAgent {
     pub async fn export_user(&self, app: &str, user: &str) -> NotifyResult<Export> {
         let ledgers = self.ledgers();
         let app_user = AppUser::new(self.authorized_app(Action::Read, app)?, user)?;
-        let Reply::User { profile, history, messages, .. } =
-            ledgers.call_user(&app_user, UserOperation::Read(ReadSelection::All)).await?
+        let Reply::User {
+            profile,
+            history,
+            messages,
+            ..
+        } = ledgers
+            .call_user(&app_user, UserOperation::Read(ReadSelection::All))
+            .await?
         else {
             return Err(unexpected_reply());
         };
@@ -142,12 +161,18 @@ impl NotifyAgent {
         self.authorized_app(Action::Read, app)?;
         let app_user = AppUser::new(self.authorized_app(Action::Write, app)?, user)?;
         let non_blank = |text: Option<String>| {
-            text.map(|text| text.trim_matches(' ').to_owned()).filter(|text| !text.is_empty())
+            text.map(|text| text.trim_matches(' ').to_owned())
+                .filter(|text| !text.is_empty())
         };
         let email = non_blank(email);
         let openid = non_blank(openid);
-        email.iter().try_for_each(|email| channels::check_address(email)).map_err(invalid)?;
-        openid.iter().try_for_each(|openid| check_id("The openid", openid))?;
+        email
+            .iter()
+            .try_for_each(|email| channels::check_address(email))
+            .map_err(invalid)?;
+        openid
+            .iter()
+            .try_for_each(|openid| check_id("The openid", openid))?;
         self.ledgers()
             .call_user(&app_user, UserOperation::SetContact(email, openid))
             .await

@@ -233,7 +233,10 @@ pub(crate) fn to_views<M, V>(
     messages: Vec<M>,
     to_view: impl Fn(M) -> NotifyResult<Option<V>>,
 ) -> NotifyResult<Vec<V>> {
-    messages.into_iter().filter_map(|message| to_view(message).transpose()).collect()
+    messages
+        .into_iter()
+        .filter_map(|message| to_view(message).transpose())
+        .collect()
 }
 
 impl Message {
@@ -244,7 +247,9 @@ impl Message {
         id: MessageId,
         message: ledger::Message,
     ) -> NotifyResult<Option<Message>> {
-        let Some((template, definition)) = template_of(catalog, &message)? else { return Ok(None) };
+        let Some((template, definition)) = template_of(catalog, &message)? else {
+            return Ok(None);
+        };
         let (state, ended, reason) = match message.state {
             State::Waiting => (MessageState::Waiting, None, None),
             State::Sent { position, .. } => (MessageState::Sent, Some(position), None),
@@ -288,7 +293,13 @@ impl Message {
 impl From<ledger::Delivery> for Delivery {
     /// Converts the stored state of a notification's delivery through one channel to its API form. `next` is the time of the next attempt.
     fn from(
-        ledger::Delivery { channel, progress, attempts, log, .. }: ledger::Delivery,
+        ledger::Delivery {
+            channel,
+            progress,
+            attempts,
+            log,
+            ..
+        }: ledger::Delivery,
     ) -> Delivery {
         let (state, next) = match progress {
             DeliveryProgress::Pending => (DeliveryState::Pending, None),
@@ -305,7 +316,10 @@ impl From<ledger::Delivery> for Delivery {
             state,
             attempts,
             next,
-            log: log.into_iter().map(|(time, result)| Attempt { time, result }).collect(),
+            log: log
+                .into_iter()
+                .map(|(time, result)| Attempt { time, result })
+                .collect(),
         }
     }
 }
@@ -317,13 +331,21 @@ impl Notice {
         id: MessageId,
         message: ledger::Message,
     ) -> NotifyResult<Option<Notice>> {
-        let (Some((template, definition)), State::Sent { position, is_read, .. }) =
-            (template_of(catalog, &message)?, message.state)
+        let (
+            Some((template, definition)),
+            State::Sent {
+                position, is_read, ..
+            },
+        ) = (template_of(catalog, &message)?, message.state)
         else {
             return Ok(None);
         };
 
-        let templates::Rendering { title, text, fields } = definition.render(&message.values);
+        let templates::Rendering {
+            title,
+            text,
+            fields,
+        } = definition.render(&message.values);
         let id = id.to_string();
         let template = template.to_owned();
         Ok(Some(Notice {
@@ -349,13 +371,15 @@ impl Upcoming {
         id: MessageId,
         message: ledger::Message,
     ) -> NotifyResult<Option<Upcoming>> {
-        Ok(template_of(catalog, &message)?.map(|(template, definition)| Upcoming {
-            id: id.to_string(),
-            template: template.to_owned(),
-            title: definition.title.clone(),
-            item: message.item,
-            due: message.due,
-        }))
+        Ok(
+            template_of(catalog, &message)?.map(|(template, definition)| Upcoming {
+                id: id.to_string(),
+                template: template.to_owned(),
+                title: definition.title.clone(),
+                item: message.item,
+                due: message.due,
+            }),
+        )
     }
 }
 
@@ -382,13 +406,20 @@ impl From<HistoryEntry> for Change {
 
 impl From<bool> for Answer {
     fn from(accepts: bool) -> Answer {
-        if accepts { Answer::Accept } else { Answer::Reject }
+        if accepts {
+            Answer::Accept
+        } else {
+            Answer::Reject
+        }
     }
 }
 
 impl From<ledger::MessageCounts> for Cancelled {
     fn from(counts: ledger::MessageCounts) -> Cancelled {
-        Cancelled { cancelled: counts.applied, too_late: counts.already_sent }
+        Cancelled {
+            cancelled: counts.applied,
+            too_late: counts.already_sent,
+        }
     }
 }
 

@@ -18,7 +18,9 @@ impl AdminRequest for RegistryRequest {
 
     #[cfg(feature = "schemas")]
     async fn handle(self, agent: Agent) -> Vec<u8> {
-        encode_response(&Ok(crate::agent::RegistryAgent::new(agent).call_registry(self.0).await))
+        encode_response(&Ok(crate::agent::RegistryAgent::new(agent)
+            .call_registry(self.0)
+            .await))
     }
 
     #[cfg(not(feature = "schemas"))]

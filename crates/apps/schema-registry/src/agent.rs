@@ -25,6 +25,9 @@ impl RegistryAgent {
     /// Wraps an agent. [`crate::attach`] must have been called for its gateway.
     #[must_use]
     pub fn new(agent: Agent) -> RegistryAgent {
-        RegistryAgent { client: agent.gateway().extension(), agent }
+        RegistryAgent {
+            client: agent.gateway().extension(),
+            agent,
+        }
     }
 }

@@ -63,7 +63,10 @@ impl RegistryAgent {
         };
 
         let audit_entry = audit_entry.map(|(name, subject)| {
-            (name, format!("{:.512}", subject.map_or("the registry", |subject| subject)))
+            (
+                name,
+                format!("{:.512}", subject.map_or("the registry", |subject| subject)),
+            )
         });
         // These calls hold referenced schemas and earlier versions in memory, so only a few run at a time.
         let _permit = match call {
@@ -74,15 +77,21 @@ impl RegistryAgent {
         };
 
         let outcome = Box::pin(self.execute(call)).await;
-        let result =
-            outcome.as_ref().map_or_else(|error| error.error_code, |_| RegistryErrorCode(200));
+        let result = outcome
+            .as_ref()
+            .map_or_else(|error| error.error_code, |_| RegistryErrorCode(200));
         // A denial was logged where it was decided.
         if let Some((name, subject)) = audit_entry
             && result != RegistryErrorCode::DENIED
         {
-            let result =
-                if outcome.is_ok() { "ok".to_owned() } else { format!("error {}", result.0) };
-            self.gateway().guard().audit_change(self.caller(), name, &subject, &result);
+            let result = if outcome.is_ok() {
+                "ok".to_owned()
+            } else {
+                format!("error {}", result.0)
+            };
+            self.gateway()
+                .guard()
+                .audit_change(self.caller(), name, &subject, &result);
         }
         outcome
     }
@@ -91,44 +100,95 @@ impl RegistryAgent {
     async fn execute(&self, call: RegistryCall) -> Result<Value, SchemaRegistryError> {
         use Action::{AlterConfigs, Delete, Describe, DescribeConfigs, Read};
         let request = match call {
-            RegistryCall::Register { subject, submission, normalize } => {
+            RegistryCall::Register {
+                subject,
+                submission,
+                normalize,
+            } => {
                 return reply_to_json(self.register_schema(subject, submission, normalize).await?);
             }
-            RegistryCall::LookUp { subject, submission, normalize, shown: deleted_filter } => {
+            RegistryCall::LookUp {
+                subject,
+                submission,
+                normalize,
+                shown: deleted_filter,
+            } => {
                 self.require_subject(Read, &subject)?;
-                let digest =
-                    self.prepare_submission(&subject, submission, normalize).await?.0.digest;
-                Request::LookUp { subject, digest, shown: deleted_filter }
+                let digest = self
+                    .prepare_submission(&subject, submission, normalize)
+                    .await?
+                    .0
+                    .digest;
+                Request::LookUp {
+                    subject,
+                    digest,
+                    shown: deleted_filter,
+                }
             }
-            RegistryCall::WithMetadata { subject, properties, shown: deleted_filter } => {
+            RegistryCall::WithMetadata {
+                subject,
+                properties,
+                shown: deleted_filter,
+            } => {
                 self.require_subject(Read, &subject)?;
-                Request::WithMetadata { subject, properties, shown: deleted_filter }
+                Request::WithMetadata {
+                    subject,
+                    properties,
+                    shown: deleted_filter,
+                }
             }
-            RegistryCall::Check { subject, submission, normalize, against } => {
+            RegistryCall::Check {
+                subject,
+                submission,
+                normalize,
+                against,
+            } => {
                 self.require_subject(Read, &subject)?;
-                let (_, schema) = self.prepare_submission(&subject, submission, normalize).await?;
-                let Reply::Earlier(earlier) =
-                    self.call_leader(&Request::Earlier { subject, against }).await?
+                let (_, schema) = self
+                    .prepare_submission(&subject, submission, normalize)
+                    .await?;
+                let Reply::Earlier(earlier) = self
+                    .call_leader(&Request::Earlier { subject, against })
+                    .await?
                 else {
                     return Err(unexpected_reply());
                 };
                 return Ok(json!(self.check_compatibility(schema, earlier).await?.0));
             }
-            RegistryCall::Subjects { prefix, shown: deleted_filter } => {
-                let Reply::Names(mut names) =
-                    self.call_leader(&Request::Subjects { prefix, shown: deleted_filter }).await?
+            RegistryCall::Subjects {
+                prefix,
+                shown: deleted_filter,
+            } => {
+                let Reply::Names(mut names) = self
+                    .call_leader(&Request::Subjects {
+                        prefix,
+                        shown: deleted_filter,
+                    })
+                    .await?
                 else {
                     return Err(unexpected_reply());
                 };
                 names.retain(|subject| self.is_allowed_on_subject(Describe, subject));
                 return Ok(json!(names));
             }
-            RegistryCall::Versions { subject, shown: deleted_filter } => {
+            RegistryCall::Versions {
+                subject,
+                shown: deleted_filter,
+            } => {
                 self.require_subject(Describe, &subject)?;
-                Request::Versions { subject, shown: deleted_filter }
+                Request::Versions {
+                    subject,
+                    shown: deleted_filter,
+                }
             }
-            RegistryCall::Version { subject, which: selector, shown: deleted_filter } => {
-                return Ok(json!(self.get_version(subject, selector, deleted_filter).await?));
+            RegistryCall::Version {
+                subject,
+                which: selector,
+                shown: deleted_filter,
+            } => {
+                return Ok(json!(
+                    self.get_version(subject, selector, deleted_filter).await?
+                ));
             }
             RegistryCall::All {
                 prefix,
@@ -137,7 +197,11 @@ impl RegistryAgent {
                 page: Page { offset, limit },
             } => {
                 let Reply::Uses(uses) = self
-                    .call_leader(&Request::Listing { prefix, shown: deleted_filter, latest_only })
+                    .call_leader(&Request::Listing {
+                        prefix,
+                        shown: deleted_filter,
+                        latest_only,
+                    })
                     .await?
                 else {
                     return Err(unexpected_reply());
@@ -146,26 +210,44 @@ impl RegistryAgent {
                     .into_iter()
                     .filter(|entry| self.is_allowed_on_subject(Read, &entry.subject));
                 Request::Several(
-                    readable.skip(offset).take(limit.unwrap_or(PAGE_MAX).min(PAGE_MAX)).collect(),
+                    readable
+                        .skip(offset)
+                        .take(limit.unwrap_or(PAGE_MAX).min(PAGE_MAX))
+                        .collect(),
                 )
             }
-            RegistryCall::Referrers { subject, which: selector } => {
+            RegistryCall::Referrers {
+                subject,
+                which: selector,
+            } => {
                 self.require_subject(Describe, &subject)?;
-                Request::Referrers { subject, which: selector }
+                Request::Referrers {
+                    subject,
+                    which: selector,
+                }
             }
             RegistryCall::Schema { mark: schema_id } => {
                 return Ok(json!(
-                    self.fetch_schema(schema_id, Imports::Omit, NODE_TIMEOUT).await?.0.definition
+                    self.fetch_schema(schema_id, Imports::Omit, NODE_TIMEOUT)
+                        .await?
+                        .0
+                        .definition
                 ));
             }
             RegistryCall::Bundle { mark: schema_id } => {
                 return Ok(json!(
-                    self.fetch_schema(schema_id, Imports::Include, NODE_TIMEOUT).await?.0
+                    self.fetch_schema(schema_id, Imports::Include, NODE_TIMEOUT)
+                        .await?
+                        .0
                 ));
             }
-            RegistryCall::Uses { id, shown: deleted_filter } => {
-                let (_, uses) =
-                    self.fetch_schema(SchemaId::Id(id), Imports::Omit, NODE_TIMEOUT).await?;
+            RegistryCall::Uses {
+                id,
+                shown: deleted_filter,
+            } => {
+                let (_, uses) = self
+                    .fetch_schema(SchemaId::Id(id), Imports::Omit, NODE_TIMEOUT)
+                    .await?;
                 let visible = uses.into_iter().filter(|(version, is_deleted)| {
                     deleted_filter.includes(*is_deleted)
                         && self.is_allowed_on_subject(Describe, &version.subject)
@@ -180,35 +262,67 @@ impl RegistryAgent {
             RegistryCall::DeleteSubject { subject, permanent } => {
                 self.require_subject(Delete, &subject)?;
                 let deleted = self
-                    .call_leader(&Request::DeleteSubject { subject: subject.clone(), permanent })
+                    .call_leader(&Request::DeleteSubject {
+                        subject: subject.clone(),
+                        permanent,
+                    })
                     .await;
                 // Partitions cache the schema ids that they accept for a subject.
-                self.client.remote.replicas.schema_gate.expire_everywhere(subject).await;
+                self.client
+                    .remote
+                    .replicas
+                    .schema_gate
+                    .expire_everywhere(subject)
+                    .await;
                 return reply_to_json(deleted?);
             }
-            RegistryCall::DeleteVersion { subject, which: selector, permanent } => {
+            RegistryCall::DeleteVersion {
+                subject,
+                which: selector,
+                permanent,
+            } => {
                 return self.delete_version(subject, selector, permanent).await;
             }
-            RegistryCall::Config { subject, default_to_global } => {
+            RegistryCall::Config {
+                subject,
+                default_to_global,
+            } => {
                 self.require_for_settings(DescribeConfigs, subject.as_deref())?;
-                Request::Config { subject, default_to_global }
+                Request::Config {
+                    subject,
+                    default_to_global,
+                }
             }
-            RegistryCall::Mode { subject, default_to_global } => {
+            RegistryCall::Mode {
+                subject,
+                default_to_global,
+            } => {
                 self.require_for_settings(DescribeConfigs, subject.as_deref())?;
-                Request::Mode { subject, default_to_global }
+                Request::Mode {
+                    subject,
+                    default_to_global,
+                }
             }
             RegistryCall::SetConfig { subject, config } => {
                 self.require_for_settings(AlterConfigs, subject.as_deref())?;
                 self.ensure_schemas_topic().await?;
                 Request::SetConfig { subject, config }
             }
-            RegistryCall::SetMode { subject, mode, force } => {
+            RegistryCall::SetMode {
+                subject,
+                mode,
+                force,
+            } => {
                 self.require_for_settings(AlterConfigs, subject.as_deref())?;
                 if mode == Mode::Import {
                     self.require_import()?;
                 }
                 self.ensure_schemas_topic().await?;
-                Request::SetMode { subject, mode, force }
+                Request::SetMode {
+                    subject,
+                    mode,
+                    force,
+                }
             }
             RegistryCall::DeleteConfig { subject } => {
                 self.require_for_settings(AlterConfigs, subject.as_deref())?;
@@ -250,7 +364,9 @@ impl RegistryAgent {
         normalize: bool,
     ) -> Result<Reply, SchemaRegistryError> {
         self.require_subject(Action::Write, &subject)?;
-        let (draft, schema) = self.prepare_submission(&subject, submission, normalize).await?;
+        let (draft, schema) = self
+            .prepare_submission(&subject, submission, normalize)
+            .await?;
         if draft.definition.id > 0 && self.require_import().is_err() {
             // Some clients send the id that they know along with the schema. Without the permission to import, that is only a look-up.
             let existing = self
@@ -275,8 +391,9 @@ impl RegistryAgent {
                 Reply::Earlier(earlier_versions) => earlier_versions,
                 registered => return Ok(registered),
             };
-            let (verdict, stamp) =
-                self.check_compatibility(schema.clone(), earlier_versions).await?;
+            let (verdict, stamp) = self
+                .check_compatibility(schema.clone(), earlier_versions)
+                .await?;
             RegistryErrorCode::INCOMPATIBLE.ensure(
                 verdict.is_compatible,
                 format_args!(
@@ -300,7 +417,11 @@ impl RegistryAgent {
     ) -> Result<Version, SchemaRegistryError> {
         self.require_subject(Action::Read, &subject)?;
         match self
-            .call_leader(&Request::Version { subject, which: selector, shown: deleted_filter })
+            .call_leader(&Request::Version {
+                subject,
+                which: selector,
+                shown: deleted_filter,
+            })
             .await?
         {
             Reply::Version(version) => Ok(version),
@@ -317,10 +438,15 @@ impl RegistryAgent {
         imports: Imports,
         timeout: Duration,
     ) -> Result<(SchemaWithImports, Vec<(SubjectVersionRef, bool)>), SchemaRegistryError> {
-        let request =
-            Request::Schema { mark: schema_id, with_imports: imports == Imports::Include };
-        let Reply::Schema { bundle, uses, subjects } =
-            Box::pin(leader::call_leader(&self.client, &request, timeout)).await?
+        let request = Request::Schema {
+            mark: schema_id,
+            with_imports: imports == Imports::Include,
+        };
+        let Reply::Schema {
+            bundle,
+            uses,
+            subjects,
+        } = Box::pin(leader::call_leader(&self.client, &request, timeout)).await?
         else {
             return Err(unexpected_reply());
         };
@@ -355,7 +481,11 @@ impl RegistryAgent {
     ) -> Result<Value, SchemaRegistryError> {
         self.require_subject(Action::Delete, &subject)?;
         // The router may repeat the request, and the latest version would be another one by then. So look up its number first.
-        let deleted_filter = if permanent { DeletedFilter::All } else { DeletedFilter::Live };
+        let deleted_filter = if permanent {
+            DeletedFilter::All
+        } else {
+            DeletedFilter::Live
+        };
         let version = match selector {
             VersionSelector::Number(number) => number,
             VersionSelector::Latest => {
@@ -373,10 +503,19 @@ impl RegistryAgent {
                 }
             }
         };
-        let deletion = Request::DeleteVersion { subject: subject.clone(), version, permanent };
+        let deletion = Request::DeleteVersion {
+            subject: subject.clone(),
+            version,
+            permanent,
+        };
         let deleted = self.call_leader(&deletion).await;
         // Partitions cache the schema ids that they accept for a subject. Expire them also after an error, because the deletion may have happened.
-        self.client.remote.replicas.schema_gate.expire_everywhere(subject).await;
+        self.client
+            .remote
+            .replicas
+            .schema_gate
+            .expire_everywhere(subject)
+            .await;
         deleted.map(|_| json!(version))
     }
 }

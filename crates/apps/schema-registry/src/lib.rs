@@ -32,7 +32,9 @@ pub use self::metrics::METRICS;
 pub fn attach(gateway: &Gateway) {
     let client = Arc::new(RegistryClient::new(gateway.internal_client().clone()));
     client::serve(&client);
-    gateway.internal_client().run_coordinator(&client.local_registry.coordinator);
+    gateway
+        .internal_client()
+        .run_coordinator(&client.local_registry.coordinator);
     gateway.attach_extension(&client);
     gateway.register_admin_handler::<RegistryRequest>();
     gateway.add_metrics(METRICS);

@@ -46,8 +46,14 @@ impl RegistryAgent {
         if !leader::has_schemas_topic(&self.client) {
             return Ok(None);
         }
-        match self.fetch_schema(schema_id, Imports::Include, REGISTRY_WAIT).await {
-            Ok((bundle, _)) => self.run_blocking(move || parse_stored(&bundle)).await.map(Some),
+        match self
+            .fetch_schema(schema_id, Imports::Include, REGISTRY_WAIT)
+            .await
+        {
+            Ok((bundle, _)) => self
+                .run_blocking(move || parse_stored(&bundle))
+                .await
+                .map(Some),
             Err(error) if error.error_code == RegistryErrorCode::NO_SCHEMA => Ok(None),
             Err(error) => Err(error),
         }
@@ -59,7 +65,11 @@ impl RegistryAgent {
         subject: String,
         which: VersionSelector,
     ) -> Result<ParsedSchema, SchemaRegistryError> {
-        let id = self.get_version(subject, which, DeletedFilter::Live).await?.definition.id;
+        let id = self
+            .get_version(subject, which, DeletedFilter::Live)
+            .await?
+            .definition
+            .id;
         self.schema_by_id(SchemaId::Id(id))
             .await?
             .ok_or_else(|| RegistryErrorCode::NO_SCHEMA.with_message("The schema was deleted."))
@@ -75,7 +85,8 @@ impl RegistryAgent {
             let _permit = permit;
             work()
         });
-        done.await.map_err(|error| RegistryErrorCode::FAILED.with_message(error))?
+        done.await
+            .map_err(|error| RegistryErrorCode::FAILED.with_message(error))?
     }
 
     /// Resolves the references of a submitted schema, checks that the caller may read them, and parses it. Returns the version to register, and the parsed schema.
@@ -101,22 +112,31 @@ impl RegistryAgent {
             )?;
         }
 
-        let Reply::Resolved(resolved) =
-            self.call_leader(&Request::Resolve { subject: subject.to_owned(), references }).await?
+        let Reply::Resolved(resolved) = self
+            .call_leader(&Request::Resolve {
+                subject: subject.to_owned(),
+                references,
+            })
+            .await?
         else {
             return Err(unexpected_reply());
         };
 
         self.require_read_on_all(&resolved.subjects)?;
-        let ((draft, schema), unsorted) =
-            self.run_blocking(move || parse_submitted(submission, resolved, normalize)).await?;
+        let ((draft, schema), unsorted) = self
+            .run_blocking(move || parse_submitted(submission, resolved, normalize))
+            .await?;
 
         // An earlier release normalized Protobuf without sorting its fields. If the subject has the schema in that form, use that form, so that no duplicate version is made.
         if let Some(unsorted) = unsorted {
             let subject = subject.to_owned();
             let digest = unsorted.digest;
             if self
-                .call_leader(&Request::LookUp { subject, digest, shown: DeletedFilter::Live })
+                .call_leader(&Request::LookUp {
+                    subject,
+                    digest,
+                    shown: DeletedFilter::Live,
+                })
                 .await
                 .is_ok()
             {
@@ -135,7 +155,10 @@ impl RegistryAgent {
         self.run_blocking(move || {
             let messages = incompatibility_messages(&new, &earlier)?;
             Ok((
-                CompatibilityResult { is_compatible: messages.is_empty(), messages },
+                CompatibilityResult {
+                    is_compatible: messages.is_empty(),
+                    messages,
+                },
                 earlier.stamp,
             ))
         })
@@ -148,13 +171,23 @@ fn invalid_schema(cause: impl std::fmt::Display) -> SchemaRegistryError {
 }
 
 fn parse_stored(
-    SchemaWithImports { definition, imports }: &SchemaWithImports,
+    SchemaWithImports {
+        definition,
+        imports,
+    }: &SchemaWithImports,
 ) -> Result<ParsedSchema, SchemaRegistryError> {
     let schema = Schema::parse(definition.schema_type, &definition.schema, imports)
         .map_err(invalid_schema)?;
-    let bytes =
-        definition.schema.len() + imports.iter().map(|import| import.text.len()).sum::<usize>();
-    Ok(ParsedSchema { id: definition.id, schema, bytes })
+    let bytes = definition.schema.len()
+        + imports
+            .iter()
+            .map(|import| import.text.len())
+            .sum::<usize>();
+    Ok(ParsedSchema {
+        id: definition.id,
+        schema,
+        bytes,
+    })
 }
 
 fn is_empty(value: &Value) -> bool {
@@ -178,7 +211,14 @@ fn depth(value: &Value) -> usize {
 /// The second result is the same version with its Protobuf fields in their declared order, if normalizing has changed that. An earlier release stored it in that form.
 fn parse_submitted(
     submission: Submission,
-    ResolvedReferences { references, referred, imports, imported, normalizes, .. }: ResolvedReferences,
+    ResolvedReferences {
+        references,
+        referred,
+        imports,
+        imported,
+        normalizes,
+        ..
+    }: ResolvedReferences,
     normalize: bool,
 ) -> Result<(ParsedDraft, Option<Box<SchemaDraft>>), SchemaRegistryError> {
     let format = if submission.schema_type.is_empty() {
@@ -186,8 +226,10 @@ fn parse_submitted(
     } else {
         submission.schema_type.parse()?
     };
-    RegistryErrorCode::BAD_SCHEMA
-        .ensure(!submission.schema.trim().is_empty(), "Invalid schema: it is empty.")?;
+    RegistryErrorCode::BAD_SCHEMA.ensure(
+        !submission.schema.trim().is_empty(),
+        "Invalid schema: it is empty.",
+    )?;
     RegistryErrorCode::NOT_PERMITTED.ensure(
         submission.rule_set.as_ref().is_none_or(is_empty),
         "This registry has no rule sets. Send the schema without its ruleSet.",
@@ -205,11 +247,17 @@ fn parse_submitted(
     )?;
 
     let submitted = Schema::parse(format, &submission.schema, &imports).map_err(invalid_schema)?;
-    let text = if normalize || normalizes { submitted.normalized() } else { submitted.text() };
+    let text = if normalize || normalizes {
+        submitted.normalized()
+    } else {
+        submitted.text()
+    };
     // What is stored has to parse again, also at a limit.
     let schema = Schema::parse(format, &text, &imports).map_err(invalid_schema)?;
     let mut sorted_references = Vec::from_iter(
-        references.iter().map(|reference| (&reference.name, &reference.subject, reference.version)),
+        references
+            .iter()
+            .map(|reference| (&reference.name, &reference.subject, reference.version)),
     );
     sorted_references.sort();
 
@@ -218,7 +266,11 @@ fn parse_submitted(
     let declared_digest =
         (format == Format::Protobuf).then(|| digest_of(&context, &submitted.identity()));
     // Generated Avro classes define all imported types inline, so that form gets a digest too.
-    let written_out = if references.is_empty() { None } else { schema.inlined_identity() };
+    let written_out = if references.is_empty() {
+        None
+    } else {
+        schema.inlined_identity()
+    };
     let written_out =
         written_out.map(|identity| digest_of(&json!([format.name(), [], {}, metadata]), &identity));
     let guid = submission
@@ -240,24 +292,45 @@ fn parse_submitted(
     };
 
     let version = submission.version.filter(|version| *version > 0);
-    let draft = Box::new(SchemaDraft { definition, digest, written_out, referred, version });
-    let unsorted = declared_digest.filter(|declared| *declared != digest).map(|digest| {
-        let definition = SchemaDefinition { schema: submitted.text(), ..draft.definition.clone() };
-        Box::new(SchemaDraft { definition, digest, ..(*draft).clone() })
+    let draft = Box::new(SchemaDraft {
+        definition,
+        digest,
+        written_out,
+        referred,
+        version,
     });
+    let unsorted = declared_digest
+        .filter(|declared| *declared != digest)
+        .map(|digest| {
+            let definition = SchemaDefinition {
+                schema: submitted.text(),
+                ..draft.definition.clone()
+            };
+            Box::new(SchemaDraft {
+                definition,
+                digest,
+                ..(*draft).clone()
+            })
+        });
     Ok(((draft, Arc::new(schema)), unsorted))
 }
 
 /// The SHA-256 of a schema's `identity` and its `context`: format, references and metadata.
 fn digest_of(context: &Value, identity: &[u8]) -> Digest {
-    let sum = digest(&SHA256, &[context.to_string().as_bytes(), b"\0", identity].concat());
+    let sum = digest(
+        &SHA256,
+        &[context.to_string().as_bytes(), b"\0", identity].concat(),
+    );
     std::array::from_fn(|index| sum.as_ref()[index])
 }
 
 /// Compares a new schema with the earlier versions, in the directions that the compatibility level demands. Returns a message for each incompatibility.
 fn incompatibility_messages(
     new: &Schema,
-    VersionsToCompare { stamp: CompatibilityStamp { level, .. }, versions }: &VersionsToCompare,
+    VersionsToCompare {
+        stamp: CompatibilityStamp { level, .. },
+        versions,
+    }: &VersionsToCompare,
 ) -> Result<Vec<String>, SchemaRegistryError> {
     if !level.is_backward() && !level.is_forward() {
         return Ok(Vec::new());
@@ -282,15 +355,18 @@ fn incompatibility_messages(
             ),
         ];
 
-        for (_, reader, writer, direction) in
-            directions.into_iter().filter(|&(is_required, ..)| is_required)
+        for (_, reader, writer, direction) in directions
+            .into_iter()
+            .filter(|&(is_required, ..)| is_required)
         {
             let incompatibilities =
-                reader.incompatibilities(writer, &mut budget).map_err(|error| {
-                    RegistryErrorCode::TOO_LARGE.with_message(format_args!(
+                reader
+                    .incompatibilities(writer, &mut budget)
+                    .map_err(|error| {
+                        RegistryErrorCode::TOO_LARGE.with_message(format_args!(
                         "The schema cannot be checked: {error}. Set the level NONE to register it."
                     ))
-                })?;
+                    })?;
             messages.extend(
                 incompatibilities
                     .iter()

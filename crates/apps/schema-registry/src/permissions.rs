@@ -13,7 +13,9 @@ impl RegistryAgent {
         let guard = self.gateway().guard();
         let caller = self.caller();
         guard.permits_if(caller, || {
-            guard.explain_schema(caller.principal_and_address(), action, subject).is_allowed()
+            guard
+                .explain_schema(caller.principal_and_address(), action, subject)
+                .is_allowed()
         })
     }
 
@@ -54,7 +56,9 @@ impl RegistryAgent {
         &self,
         subjects: &[String],
     ) -> Result<(), SchemaRegistryError> {
-        subjects.iter().try_for_each(|subject| self.require_subject(Action::Read, subject))
+        subjects
+            .iter()
+            .try_for_each(|subject| self.require_subject(Action::Read, subject))
     }
 
     /// Checks the permission to read or change a compatibility level or a mode. Anyone may read those of the whole registry, because
@@ -67,13 +71,16 @@ impl RegistryAgent {
         match subject {
             Some(subject) => self.require_subject(action, subject),
             None if action == Action::DescribeConfigs => Ok(()),
-            None => self.require(action, Resource::CLUSTER).map_err(to_registry_error),
+            None => self
+                .require(action, Resource::CLUSTER)
+                .map_err(to_registry_error),
         }
     }
 
     /// Checks the permission to import, which is one on the cluster. Ids belong to all subjects: one import with the highest id would
     /// leave none for the others.
     pub(crate) fn require_import(&self) -> Result<(), SchemaRegistryError> {
-        self.require(Action::AlterConfigs, Resource::CLUSTER).map_err(to_registry_error)
+        self.require(Action::AlterConfigs, Resource::CLUSTER)
+            .map_err(to_registry_error)
     }
 }

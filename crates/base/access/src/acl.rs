@@ -46,19 +46,35 @@ impl Acl {
         let name = name.to_owned();
         let principal = principal.to_owned();
         let host = WILDCARD.to_owned();
-        Acl { kind, name, is_prefix: false, principal, host, action, allows: true }
+        Acl {
+            kind,
+            name,
+            is_prefix: false,
+            principal,
+            host,
+            action,
+            allows: true,
+        }
     }
 
     /// The MQTT topic filter, if this ACL is about MQTT topics.
     #[must_use]
     pub fn mqtt_filter(&self) -> Option<&str> {
-        Resource { kind: self.kind, name: &self.name }.mqtt_filter()
+        Resource {
+            kind: self.kind,
+            name: &self.name,
+        }
+        .mqtt_filter()
     }
 
     /// The NATS subject filter, if this ACL is about subjects.
     #[must_use]
     pub fn nats_filter(&self) -> Option<&str> {
-        Resource { kind: self.kind, name: &self.name }.nats_filter()
+        Resource {
+            kind: self.kind,
+            name: &self.name,
+        }
+        .nats_filter()
     }
 
     /// The escaped virtual host and the regular expression of an ACL with an AMQP pattern.
@@ -103,7 +119,11 @@ impl Acl {
 
     /// Whether the ACL's host covers `address`. `None` if that host is neither an address nor a network.
     pub(crate) fn matches_host(&self, address: IpAddr) -> Option<bool> {
-        if self.host == WILDCARD { Some(true) } else { is_in_network(&self.host, address) }
+        if self.host == WILDCARD {
+            Some(true)
+        } else {
+            is_in_network(&self.host, address)
+        }
     }
 }
 
@@ -128,7 +148,10 @@ pub fn is_in_network(text: &str, address: IpAddr) -> Option<bool> {
 impl fmt::Display for Acl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let effect = if self.allows { "allow" } else { "deny" };
-        let resource = Resource { kind: self.kind, name: &self.name };
+        let resource = Resource {
+            kind: self.kind,
+            name: &self.name,
+        };
         let prefix_marker = if self.is_prefix { "*" } else { "" };
         write!(
             f,
@@ -181,7 +204,9 @@ impl AclFilter {
     #[must_use]
     pub fn matches(&self, acl: &Acl) -> bool {
         let field_matches = |filter_value: &Option<String>, acl_value: &str| {
-            filter_value.as_ref().is_none_or(|required| required == acl_value)
+            filter_value
+                .as_ref()
+                .is_none_or(|required| required == acl_value)
         };
         let name_matches = match self.name_match {
             PatternTypeFilter::Any => field_matches(&self.name, &acl.name),
@@ -221,7 +246,10 @@ pub struct Acls {
 impl Acls {
     /// All ACLs. Those with the same pattern follow each other.
     pub fn iter(&self) -> impl Iterator<Item = &Acl> {
-        self.by_pattern.values().flat_map(BTreeMap::values).flatten()
+        self.by_pattern
+            .values()
+            .flat_map(BTreeMap::values)
+            .flatten()
     }
 
     pub(crate) fn count(&self) -> usize {
@@ -241,11 +269,19 @@ impl Acls {
         }
         // A regex is compiled on first use.
         if let Some((_, regex)) = acl.amqp_pattern().filter(|_| acl.allows && !acl.is_prefix) {
-            let principal_acls = self.amqp_by_principal.entry(acl.principal.clone()).or_default();
-            principal_acls.entry(acl.clone()).or_insert_with(|| regex.to_owned().into());
+            let principal_acls = self
+                .amqp_by_principal
+                .entry(acl.principal.clone())
+                .or_default();
+            principal_acls
+                .entry(acl.clone())
+                .or_insert_with(|| regex.to_owned().into());
         }
 
-        let by_name = self.by_pattern.entry((acl.kind, acl.is_prefix)).or_default();
+        let by_name = self
+            .by_pattern
+            .entry((acl.kind, acl.is_prefix))
+            .or_default();
         let read_denied_principal = acl.denies_topic_read().then(|| acl.principal.clone());
         if by_name.entry(acl.name.clone()).or_default().insert(acl) {
             self.count += 1;
@@ -271,8 +307,12 @@ impl Acls {
             self.mqtt_nats_by_principal.remove(&acl.principal);
         }
 
-        let Some(by_name) = self.by_pattern.get_mut(&(acl.kind, acl.is_prefix)) else { return };
-        let Some(acls) = by_name.get_mut(&acl.name) else { return };
+        let Some(by_name) = self.by_pattern.get_mut(&(acl.kind, acl.is_prefix)) else {
+            return;
+        };
+        let Some(acls) = by_name.get_mut(&acl.name) else {
+            return;
+        };
         if !acls.remove(acl) {
             return;
         }
@@ -302,8 +342,9 @@ impl Acls {
         action: Action,
         resource: Resource<'_>,
     ) -> Option<&Acl> {
-        let applicable =
-            self.covering(resource).filter(|acl| acl.applies_to(principal, address, action));
+        let applicable = self
+            .covering(resource)
+            .filter(|acl| acl.applies_to(principal, address, action));
         // An allow on `*` does not cover resources with other users' data: internal topics and push notification apps. Retry and trace topics may hold copies from any topic. So `*` does not cover them either, if the principal is denied reading any topic.
         let has_read_denial = || {
             [principal, EVERY_PRINCIPAL]
@@ -321,7 +362,9 @@ impl Acls {
 
         let reads_topic = action == Action::Read && resource.kind == ResourceKind::Topic;
         if reads_topic && direct_acl.is_none_or(|acl| acl.allows) && has_read_denial() {
-            return self.find_source_denial(principal, address, resource.name).or(direct_acl);
+            return self
+                .find_source_denial(principal, address, resource.name)
+                .or(direct_acl);
         }
         direct_acl
     }
@@ -349,8 +392,11 @@ impl Acls {
         address: IpAddr,
         target: &str,
     ) -> Option<&Acl> {
-        let denial =
-            self.copy_sources.sources_of(target).into_iter().find_map(|source| match source {
+        let denial = self
+            .copy_sources
+            .sources_of(target)
+            .into_iter()
+            .find_map(|source| match source {
                 // The topic has too many sources to track, so a read denial on any topic counts.
                 ANY_SOURCE => self.iter().find(|acl| {
                     acl.denies_topic_read() && acl.applies_to(principal, address, Action::Read)
@@ -369,10 +415,13 @@ impl Acls {
         let resource = Resource::topic(target);
         let allows_read =
             |acl: &Acl| acl.allows && acl.applies_to(principal, address, Action::Read);
-        self.find_source_denial(principal, address, target).is_some()
+        self.find_source_denial(principal, address, target)
+            .is_some()
             && !resource.reads_retry_or_trace(Action::Read)
             && !resource.exposes_other_users(Action::Read)
-            && self.find_denial(principal, address, Action::Read, resource).is_none()
+            && self
+                .find_denial(principal, address, Action::Read, resource)
+                .is_none()
             && self.covering(resource).any(allows_read)
     }
 
@@ -420,8 +469,14 @@ impl Acls {
         action: Action,
         filter: &str,
     ) -> Option<&Acl> {
-        let covers =
-            |text| AclPattern { text, user: user_of(principal), client: client_id }.covers(filter);
+        let covers = |text| {
+            AclPattern {
+                text,
+                user: user_of(principal),
+                client: client_id,
+            }
+            .covers(filter)
+        };
         self.find_deciding_mqtt_or_nats(principal, address, action, |acl| {
             acl.mqtt_filter().is_some_and(covers)
         })
@@ -433,7 +488,12 @@ impl Acls {
         let covers = |text: &str| {
             // A pattern with the client id placeholder `%c` depends on the client, so it does not count.
             !text.contains("%c")
-                && AclPattern { text, user: user_of(principal), client: "" }.covers(name)
+                && AclPattern {
+                    text,
+                    user: user_of(principal),
+                    client: "",
+                }
+                .covers(name)
         };
         let denies_everywhere = |acl: &Acl| {
             !acl.allows && acl.host == WILDCARD && acl.mqtt_filter().is_some_and(covers)
@@ -455,8 +515,12 @@ impl Acls {
         filter: &str,
     ) -> Option<&Acl> {
         let covers = |text| {
-            AclPattern { text, user: user_of(principal), client: "" }
-                .covers_in::<subjects::NatsSyntax>(filter)
+            AclPattern {
+                text,
+                user: user_of(principal),
+                client: "",
+            }
+            .covers_in::<subjects::NatsSyntax>(filter)
         };
         self.find_deciding_mqtt_or_nats(principal, address, action, |acl| {
             acl.nats_filter().is_some_and(covers)
@@ -474,14 +538,19 @@ impl Acls {
         vhost: &str,
         name: &str,
     ) -> Option<&Acl> {
-        let action = if action == Action::Delete { Action::Create } else { action };
+        let action = if action == Action::Delete {
+            Action::Create
+        } else {
+            action
+        };
         let principal_acls = [principal, EVERY_PRINCIPAL]
             .into_iter()
             .filter_map(|principal| self.amqp_by_principal.get(principal));
         let matching = principal_acls.flatten().find(|(acl, regex)| {
             let matches_action_and_name =
                 || acl.action == action && !regex.as_str().is_empty() && regex.is_match(name);
-            acl.amqp_pattern().is_some_and(|(acl_vhost, _)| acl_vhost == vhost)
+            acl.amqp_pattern()
+                .is_some_and(|(acl_vhost, _)| acl_vhost == vhost)
                 && acl.matches_host(address) == Some(true)
                 && (action == Action::Describe || matches_action_and_name())
         });
@@ -492,19 +561,27 @@ impl Acls {
     #[must_use]
     pub fn contains(&self, acl: &Acl) -> bool {
         let by_name = self.by_pattern.get(&(acl.kind, acl.is_prefix));
-        by_name.and_then(|by_name| by_name.get(&acl.name)).is_some_and(|acls| acls.contains(acl))
+        by_name
+            .and_then(|by_name| by_name.get(&acl.name))
+            .is_some_and(|acls| acls.contains(acl))
     }
 
     /// The ACLs with AMQP patterns that name a principal.
     pub fn amqp_acls_of(&self, principal: &str) -> impl Iterator<Item = &Acl> {
-        self.amqp_by_principal.get(principal).into_iter().flat_map(BTreeMap::keys)
+        self.amqp_by_principal
+            .get(principal)
+            .into_iter()
+            .flat_map(BTreeMap::keys)
     }
 
     /// Whether any NATS ACL, for any principal, covers a subject filter.
     #[must_use]
     pub fn any_covers_nats_filter(&self, filter: &str) -> bool {
-        let mut patterns =
-            self.mqtt_nats_by_principal.values().flatten().filter_map(Acl::nats_filter);
+        let mut patterns = self
+            .mqtt_nats_by_principal
+            .values()
+            .flatten()
+            .filter_map(Acl::nats_filter);
         patterns.any(|pattern| subjects::covers(&pattern.replace("%u", "*"), filter))
     }
 
@@ -519,8 +596,9 @@ impl Acls {
         let principal_acls = [principal, EVERY_PRINCIPAL]
             .into_iter()
             .filter_map(|principal| self.mqtt_nats_by_principal.get(principal));
-        let applicable =
-            principal_acls.flatten().filter(|acl| acl.applies_to(principal, address, action));
+        let applicable = principal_acls
+            .flatten()
+            .filter(|acl| acl.applies_to(principal, address, action));
         first_deny_or_allow(applicable.filter(|acl| covers(acl)))
     }
 
@@ -543,8 +621,9 @@ impl Acls {
                 .into_iter()
                 .filter_map(|principal| self.mqtt_nats_by_principal.get(principal))
                 .flatten();
-            let mqtt_acls =
-                principal_acls.filter(|acl| acl.mqtt_filter().is_some()).filter(applies);
+            let mqtt_acls = principal_acls
+                .filter(|acl| acl.mqtt_filter().is_some())
+                .filter(applies);
             !topic_acls().any(|acl| !acl.allows && acl.host == WILDCARD)
                 && topic_acls().chain(mqtt_acls).any(|acl| acl.allows)
         })
@@ -584,7 +663,11 @@ impl Acls {
         });
         allow_acls.any(|acl| {
             // Test a prefix with a longer name, because an ACL that denies one name does not deny everything that begins with it.
-            let name = if acl.is_prefix { format!("{}\0", acl.name) } else { acl.name.clone() };
+            let name = if acl.is_prefix {
+                format!("{}\0", acl.name)
+            } else {
+                acl.name.clone()
+            };
             let deciding_acl =
                 self.find_deciding(principal, address, action, Resource { kind, name: &name });
             deciding_acl.is_some_and(|acl| acl.allows)
@@ -596,11 +679,14 @@ impl Acls {
         // The second half of the key says whether the ACLs are prefixed.
         let literal = self.by_pattern.get(&(resource.kind, false));
         let prefixed = self.by_pattern.get(&(resource.kind, true));
-        let literal_matches =
-            [resource.name, WILDCARD].into_iter().filter_map(move |name| literal?.get(name));
+        let literal_matches = [resource.name, WILDCARD]
+            .into_iter()
+            .filter_map(move |name| literal?.get(name));
         let mut rest = resource.name;
         literal_matches
-            .chain(std::iter::from_fn(move || next_prefix_match(prefixed?, &mut rest)))
+            .chain(std::iter::from_fn(move || {
+                next_prefix_match(prefixed?, &mut rest)
+            }))
             .flatten()
     }
 }
@@ -625,18 +711,29 @@ fn decrement_count(counts: &mut BTreeMap<String, usize>, principal: &str) {
 }
 
 fn user_of(principal: &str) -> &str {
-    principal.split_once(':').map_or(principal, |(_, user)| user)
+    principal
+        .split_once(':')
+        .map_or(principal, |(_, user)| user)
 }
 
 /// Returns the ACLs under the longest key that is a prefix of `rest`. Shortens `rest`, so that repeated calls return the ACLs of all matching prefixes, longest first.
 fn next_prefix_match<'a>(by_name: &'a AclIndex, rest: &mut &str) -> Option<&'a BTreeSet<Acl>> {
     while !rest.is_empty() {
-        let (key, acls) =
-            by_name.range::<str, _>((Bound::Unbounded, Bound::Included(*rest))).next_back()?;
-        let common_len = key.bytes().zip(rest.bytes()).take_while(|(a, b)| a == b).count();
+        let (key, acls) = by_name
+            .range::<str, _>((Bound::Unbounded, Bound::Included(*rest)))
+            .next_back()?;
+        let common_len = key
+            .bytes()
+            .zip(rest.bytes())
+            .take_while(|(a, b)| a == b)
+            .count();
         let is_prefix = common_len == key.len();
         // Any further match is shorter than this key, and within the bytes that both share.
-        let next_len = if is_prefix { common_len.saturating_sub(1) } else { common_len };
+        let next_len = if is_prefix {
+            common_len.saturating_sub(1)
+        } else {
+            common_len
+        };
         *rest = rest.get(..rest.floor_char_boundary(next_len))?;
         if is_prefix {
             return Some(acls);

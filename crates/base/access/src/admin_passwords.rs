@@ -28,7 +28,12 @@ impl AdminPassword {
         let credentials = ScramHash::ALL
             .map(|hash| (hash, Credential::from_password(hash, password, salt)))
             .into();
-        AdminPassword { node: Some(node), user: user.to_owned(), credentials, is_withdrawn: false }
+        AdminPassword {
+            node: Some(node),
+            user: user.to_owned(),
+            credentials,
+            is_withdrawn: false,
+        }
     }
 
     pub(crate) fn node(&self) -> Option<i32> {
@@ -57,7 +62,9 @@ impl AdminPasswords {
     /// Whether `user` or any node had `password` before a command changed or removed a credential of `user`.
     #[must_use]
     pub fn is_withdrawn(&self, user: &str, password: &[u8]) -> bool {
-        self.0.iter().any(|entry| entry.is_withdrawn && entry.matches(user, password))
+        self.0
+            .iter()
+            .any(|entry| entry.is_withdrawn && entry.matches(user, password))
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &AdminPassword> {
@@ -73,7 +80,11 @@ impl AdminPasswords {
         } else {
             FORMER_ADMIN_CREDENTIALS_MAX
         };
-        let count = self.0.iter().filter(|entry| entry.node == new_entry.node).count();
+        let count = self
+            .0
+            .iter()
+            .filter(|entry| entry.node == new_entry.node)
+            .count();
         let oldest = self.0.iter().position(|entry| entry.node == new_entry.node);
         if let Some(oldest) = oldest.filter(|_| count >= count_max) {
             self.0.remove(oldest);

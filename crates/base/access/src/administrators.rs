@@ -32,7 +32,10 @@ impl AdministratorSettings {
     ) -> Result<(), PolicyError> {
         // The cluster does not store certificates or bearer tokens, so it has to guess who has one. It counts the author, if the author has used one. If such logins are enabled (`trusts_issuers`), it also counts every user without a password.
         let external_author = author.filter(|login| {
-            matches!(login.method(), AuthMethod::Certificate { .. } | AuthMethod::Bearer { .. })
+            matches!(
+                login.method(),
+                AuthMethod::Certificate { .. } | AuthMethod::Bearer { .. }
+            )
         });
         let external_author = external_author.map(Login::user);
         let is_external = |user: &str| {
@@ -40,7 +43,10 @@ impl AdministratorSettings {
                 || (self.trusts_issuers && !before.users().contains_key(user))
         };
 
-        if self.find_administrator(after, external_author, is_external).is_some() {
+        if self
+            .find_administrator(after, external_author, is_external)
+            .is_some()
+        {
             return Ok(());
         }
         match self.find_administrator(before, external_author, is_external) {
@@ -100,7 +106,9 @@ impl AdministratorSettings {
         });
         let (allow_acls, deny_acls): (Vec<&Acl>, Vec<&Acl>) =
             alter_acls.partition(|acl| acl.allows);
-        allow_acls.iter().any(|allow| !deny_acls.iter().any(|deny| denies_all_hosts(deny, allow)))
+        allow_acls
+            .iter()
+            .any(|allow| !deny_acls.iter().any(|deny| denies_all_hosts(deny, allow)))
     }
 }
 
@@ -112,7 +120,10 @@ fn user_of(acl: &Acl) -> Option<&str> {
 fn denies_all_hosts(deny: &Acl, allow: &Acl) -> bool {
     deny.host == WILDCARD
         || deny.host == allow.host
-        || allow.host.parse().is_ok_and(|address| deny.matches_host(address) == Some(true))
+        || allow
+            .host
+            .parse()
+            .is_ok_and(|address| deny.matches_host(address) == Some(true))
 }
 
 #[cfg(test)]

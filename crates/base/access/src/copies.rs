@@ -67,12 +67,18 @@ impl CopySources {
 
     /// Forgets a deleted topic that held copied messages. The topics that copied from it inherit its sources, because they may still hold those messages.
     pub(crate) fn remove(&mut self, target: &str) {
-        let Some(sources) = self.sources.remove(target) else { return };
-        let downstream =
-            self.sources.iter().filter(|(_, topic_sources)| topic_sources.contains(target));
+        let Some(sources) = self.sources.remove(target) else {
+            return;
+        };
+        let downstream = self
+            .sources
+            .iter()
+            .filter(|(_, topic_sources)| topic_sources.contains(target));
 
         for topic in Vec::from_iter(downstream.map(|(topic, _)| topic.clone())) {
-            sources.iter().for_each(|source| self.insert(source, &topic));
+            sources
+                .iter()
+                .for_each(|source| self.insert(source, &topic));
         }
     }
 }
@@ -92,14 +98,18 @@ mod tests {
     }
 
     fn copy(policy: &mut Policy, source: &str, target: &str) {
-        policy
-            .apply(&PolicyChange::AddCopy { source: source.to_owned(), target: target.to_owned() });
+        policy.apply(&PolicyChange::AddCopy {
+            source: source.to_owned(),
+            target: target.to_owned(),
+        });
     }
 
     /// Asks a policy that was rebuilt from a snapshot.
     fn may(policy: &Policy, action: Action, topic: &str) -> bool {
         let mut rebuilt = Policy::default();
-        policy.to_changes().for_each(|change| rebuilt.apply(&change));
+        policy
+            .to_changes()
+            .for_each(|change| rebuilt.apply(&change));
         assert_eq!(rebuilt, *policy);
 
         let address = [0; 4].into();

@@ -103,10 +103,17 @@ impl PolicyMistake {
     /// Why no client can be this principal, or why it is probably not the one that was meant.
     #[must_use]
     pub fn in_principal(principal: &str) -> Option<PolicyMistake> {
-        let Some(name) = principal.strip_prefix(USER_PREFIX).filter(|name| !name.is_empty()) else {
+        let Some(name) = principal
+            .strip_prefix(USER_PREFIX)
+            .filter(|name| !name.is_empty())
+        else {
             return Some(PolicyMistake::NotAUser(principal.to_owned()));
         };
-        if name == WILDCARD { None } else { mistake_in_user_name(name) }
+        if name == WILDCARD {
+            None
+        } else {
+            mistake_in_user_name(name)
+        }
     }
 }
 
@@ -115,7 +122,11 @@ impl PolicyMistake {
 #[must_use]
 pub fn principal_from_input(text: &str) -> String {
     let text = text.trim();
-    if looks_like_principal(text) { text.to_owned() } else { format!("{USER_PREFIX}{text}") }
+    if looks_like_principal(text) {
+        text.to_owned()
+    } else {
+        format!("{USER_PREFIX}{text}")
+    }
 }
 
 fn looks_like_principal(text: &str) -> bool {
@@ -134,8 +145,10 @@ fn mistake_in_user_name(name: &str) -> Option<PolicyMistake> {
 
 /// Only a star at the end counts, because the subject of a certificate may be `CN=*.example.com`.
 fn mistake_in_client_name(name: &str) -> Option<PolicyMistake> {
-    check_surrounding_blanks(name)
-        .or_else(|| name.ends_with('*').then(|| PolicyMistake::LiteralStar(name.to_owned())))
+    check_surrounding_blanks(name).or_else(|| {
+        name.ends_with('*')
+            .then(|| PolicyMistake::LiteralStar(name.to_owned()))
+    })
 }
 
 fn check_surrounding_blanks(name: &str) -> Option<PolicyMistake> {
@@ -152,9 +165,14 @@ impl Resource<'_> {
         let has_prefix = |prefix| self.name.starts_with(prefix);
         match self.kind {
             // Nodes are known by their certificates, and there are no two-phase commits.
-            ResourceKind::Cluster => {
-                &[Create, Alter, Describe, DescribeConfigs, AlterConfigs, IdempotentWrite]
-            }
+            ResourceKind::Cluster => &[
+                Create,
+                Alter,
+                Describe,
+                DescribeConfigs,
+                AlterConfigs,
+                IdempotentWrite,
+            ],
             ResourceKind::TransactionalId => &[Write, Describe],
             ResourceKind::Topic if has_prefix(MQTT_ACL_PREFIX) => &[Read, Write],
             ResourceKind::Topic if has_prefix(NATS_ACL_PREFIX) => &[Read, Write, Alter],
@@ -186,18 +204,28 @@ impl Resource<'_> {
             ResourceKind::User => name.starts_with(USER_PREFIX),
             ResourceKind::Topic => {
                 if let Some(rest) = name.strip_prefix(AMQP_ACL_PREFIX) {
-                    return rest.split_once('/').is_some_and(|(vhost, _)| is_escaped_vhost(vhost));
+                    return rest
+                        .split_once('/')
+                        .is_some_and(|(vhost, _)| is_escaped_vhost(vhost));
                 }
-                if let Some(topic) =
-                    name.strip_prefix(PURGE_ACL_PREFIX).or(name.strip_prefix(COPIES_ACL_PREFIX))
+                if let Some(topic) = name
+                    .strip_prefix(PURGE_ACL_PREFIX)
+                    .or(name.strip_prefix(COPIES_ACL_PREFIX))
                 {
                     return is_valid_topic_name(topic);
                 }
-                [MQTT_ACL_PREFIX, NATS_ACL_PREFIX, NOTIFY_APP_ACL_PREFIX, SCHEMA_ACL_PREFIX]
-                    .iter()
-                    .any(|prefix| name.starts_with(prefix))
+                [
+                    MQTT_ACL_PREFIX,
+                    NATS_ACL_PREFIX,
+                    NOTIFY_APP_ACL_PREFIX,
+                    SCHEMA_ACL_PREFIX,
+                ]
+                .iter()
+                .any(|prefix| name.starts_with(prefix))
                     || name == MANAGEMENT_ACL_TOPIC
-                    || self.amqp_exchange().is_some_and(|(vhost, _)| is_escaped_vhost(vhost))
+                    || self
+                        .amqp_exchange()
+                        .is_some_and(|(vhost, _)| is_escaped_vhost(vhost))
                     || is_valid_topic_name(name)
             }
             _ => true,
@@ -207,11 +235,20 @@ impl Resource<'_> {
     /// Whether some valid resource name begins with this name, so that a prefixed ACL on it can match anything.
     fn is_possible_prefix(self) -> bool {
         let is_valid_with_suffix = |suffix: &str| {
-            Resource { kind: self.kind, name: &format!("{}{suffix}", self.name) }.can_exist()
+            Resource {
+                kind: self.kind,
+                name: &format!("{}{suffix}", self.name),
+            }
+            .can_exist()
         };
         let kind_prefixes: &[&str] = match self.kind {
             ResourceKind::User => &[USER_PREFIX],
-            _ => &[NOTIFY_APP_ACL_PREFIX, SCHEMA_ACL_PREFIX, PURGE_ACL_PREFIX, COPIES_ACL_PREFIX],
+            _ => &[
+                NOTIFY_APP_ACL_PREFIX,
+                SCHEMA_ACL_PREFIX,
+                PURGE_ACL_PREFIX,
+                COPIES_ACL_PREFIX,
+            ],
         };
         // An AMQP exchange is named `@VHOST/NAME`. The prefix may end inside a `-XX` escape of the virtual host.
         let ends_inside_vhost =
@@ -233,9 +270,14 @@ fn is_valid_topic_name(name: &str) -> bool {
 /// Whether a virtual host is written as ACLs need it: each byte other than a letter, a digit or a
 /// dot is `-` and two hexadecimal digits.
 fn is_escaped_vhost(vhost: &str) -> bool {
-    let is_plain =
-        |text: &str| text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'.');
-    let is_hex = |code: &str| code.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'A'..=b'F'));
+    let is_plain = |text: &str| {
+        text.bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || byte == b'.')
+    };
+    let is_hex = |code: &str| {
+        code.bytes()
+            .all(|byte| matches!(byte, b'0'..=b'9' | b'A'..=b'F'))
+    };
     let mut parts = vhost.split('-');
     parts.next().is_some_and(is_plain)
         && parts.all(|part| part.get(..2).is_some_and(is_hex) && is_plain(part))
@@ -245,7 +287,10 @@ impl Acl {
     /// Finds a likely mistake in this ACL, such as a name or host that can never match. `super_users` are the principals in `super.users`, to whom no denial applies.
     #[must_use]
     pub fn find_mistake(&self, super_users: &[String]) -> Option<PolicyMistake> {
-        let is_unspecified = self.host.parse().is_ok_and(|host: IpAddr| host.is_unspecified());
+        let is_unspecified = self
+            .host
+            .parse()
+            .is_ok_and(|host: IpAddr| host.is_unspecified());
         let denies_super_user = !self.allows && super_users.contains(&self.principal);
         let mistakes = [
             self.mistake_in_name(),
@@ -256,12 +301,18 @@ impl Acl {
         ];
 
         // Prefer a mistake that makes the ACL match nothing over one that is only an odd name.
-        mistakes.into_iter().flatten().min_by_key(|mistake| !mistake.matches_nothing())
+        mistakes
+            .into_iter()
+            .flatten()
+            .min_by_key(|mistake| !mistake.matches_nothing())
     }
 
     /// Finds a likely mistake in the ACL's resource name, such as a wildcard character that would be taken literally. The name may be an MQTT filter, a NATS subject or an AMQP regex, which have different wildcards.
     fn mistake_in_name(&self) -> Option<PolicyMistake> {
-        let resource = Resource { kind: self.kind, name: &self.name };
+        let resource = Resource {
+            kind: self.kind,
+            name: &self.name,
+        };
         if self.name == WILDCARD && !self.is_prefix {
             return None;
         }
@@ -277,10 +328,15 @@ impl Acl {
                     && self.amqp_pattern().is_none()
             }
         };
-        let is_possible =
-            if self.is_prefix { resource.is_possible_prefix() } else { resource.can_exist() };
+        let is_possible = if self.is_prefix {
+            resource.is_possible_prefix()
+        } else {
+            resource.can_exist()
+        };
         let has_mqtt_prefix = resource.mqtt_filter().is_some_and(|filter| {
-            ["$share/", "$queue/", "$delayed/"].iter().any(|prefix| filter.starts_with(prefix))
+            ["$share/", "$queue/", "$delayed/"]
+                .iter()
+                .any(|prefix| filter.starts_with(prefix))
         });
 
         if has_literal_star {
@@ -304,13 +360,24 @@ impl Acl {
 
     /// Reports an ACL that has no effect, because the broker never checks its operation on its resource, or ignores its permission type there.
     fn mistake_in_action(&self) -> Option<PolicyMistake> {
-        let checked = Resource { kind: self.kind, name: &self.name }.checked_actions();
+        let checked = Resource {
+            kind: self.kind,
+            name: &self.name,
+        }
+        .checked_actions();
         if !checked.iter().any(|action| self.covers_action(*action)) {
-            return Some(PolicyMistake::UncheckedAction { action: self.action, checked });
+            return Some(PolicyMistake::UncheckedAction {
+                action: self.action,
+                checked,
+            });
         }
 
         // The pseudo-topic `@purge:TOPIC` counts only in a deny ACL, and `@copies:TOPIC` only in an allow ACL.
-        let ignored_prefix = if self.allows { PURGE_ACL_PREFIX } else { COPIES_ACL_PREFIX };
+        let ignored_prefix = if self.allows {
+            PURGE_ACL_PREFIX
+        } else {
+            COPIES_ACL_PREFIX
+        };
         let is_ignored = self.kind == ResourceKind::Topic && self.name.starts_with(ignored_prefix);
         is_ignored.then_some(PolicyMistake::WrongEffect)
     }
@@ -325,7 +392,10 @@ impl QuotaEntity {
                 Some(PolicyMistake::LiteralDefault(name.to_owned()))
             }
             name if kind == "user" => mistake_in_user_name(name),
-            name if name.parse().is_ok_and(|address: IpAddr| address.is_unspecified()) => {
+            name if name
+                .parse()
+                .is_ok_and(|address: IpAddr| address.is_unspecified()) =>
+            {
                 Some(PolicyMistake::UnspecifiedHost(name.to_owned()))
             }
             name => mistake_in_client_name(name),
@@ -340,7 +410,10 @@ impl QuotaEntity {
                 "user" => name.strip_prefix(USER_PREFIX).unwrap_or(name),
                 _ => name,
             });
-            (kind, name.filter(|name| !matches!(*name, WILDCARD | DEFAULT_ENTITY)))
+            (
+                kind,
+                name.filter(|name| !matches!(*name, WILDCARD | DEFAULT_ENTITY)),
+            )
         });
         QuotaEntity::from_parts(parts).unwrap_or_default()
     }

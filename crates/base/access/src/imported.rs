@@ -29,7 +29,9 @@ impl Credential {
         text: &str,
         algorithm: Option<&str>,
     ) -> Result<Credential, &'static str> {
-        let bytes = STANDARD.decode(text.trim()).map_err(|_| "its hash is not in Base64")?;
+        let bytes = STANDARD
+            .decode(text.trim())
+            .map_err(|_| "its hash is not in Base64")?;
         let (salt, digest) = bytes.split_at(bytes.len().min(RABBITMQ_SALT_BYTES));
         let is_named = |name: &str| {
             algorithm.is_none_or(|algorithm| name.ends_with(&algorithm.to_lowercase()))
@@ -48,7 +50,10 @@ impl Credential {
         let (scheme, _) = RABBITMQ_SCHEMES
             .iter()
             .find(|(name, _)| self.server_key.expose() == name.as_bytes())?;
-        Some((STANDARD.encode([&self.salt, self.stored_key.expose()].concat()), scheme))
+        Some((
+            STANDARD.encode([&self.salt, self.stored_key.expose()].concat()),
+            scheme,
+        ))
     }
 
     /// Parses the hash that follows the user name in a Mosquitto password file: `$6$SALT$DIGEST` or `$7$ITERATIONS$SALT$DIGEST`.
@@ -66,8 +71,10 @@ impl Credential {
             }
         };
 
-        let iterations =
-            iterations.parse().ok().filter(|count| IMPORTED_ITERATIONS.contains(count));
+        let iterations = iterations
+            .parse()
+            .ok()
+            .filter(|count| IMPORTED_ITERATIONS.contains(count));
         let iterations = iterations.ok_or("its hash needs 1 to 250,000 iterations")?;
         match [salt, digest].map(|encoded| STANDARD.decode(encoded)) {
             [Ok(salt), Ok(digest)] if !salt.is_empty() && digest.len() == 64 => {
@@ -80,7 +87,12 @@ impl Credential {
     fn imported(scheme: &str, salt: &[u8], iterations: u32, digest: &[u8]) -> Credential {
         let stored_key = Secret::new(digest);
         let server_key = Secret::new(scheme);
-        Credential { salt: salt.to_vec(), iterations, stored_key, server_key }
+        Credential {
+            salt: salt.to_vec(),
+            iterations,
+            stored_key,
+            server_key,
+        }
     }
 
     /// Whether `password` matches this hash that was imported from RabbitMQ or Mosquitto. For such a hash, `server_key` holds the name of the scheme, and `stored_key` holds the digest.

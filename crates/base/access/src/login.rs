@@ -68,7 +68,11 @@ impl Login {
             return Err(LoginEnded::Inherited);
         }
 
-        let login = Login { user: user.to_owned(), id, method };
+        let login = Login {
+            user: user.to_owned(),
+            id,
+            method,
+        };
         login.check(policy)?;
         Ok(login)
     }
@@ -88,7 +92,11 @@ impl Login {
             // The cluster does not store these credentials, so it cannot revoke them.
             AuthMethod::Bearer { .. } | AuthMethod::Jaas => true,
         };
-        if is_valid { Ok(()) } else { Err(LoginEnded::Revoked) }
+        if is_valid {
+            Ok(())
+        } else {
+            Err(LoginEnded::Revoked)
+        }
     }
 
     /// The user's name.
@@ -117,7 +125,9 @@ impl AuthMethod {
             // The deletion has removed the user's stored passwords and tokens, so any that exists now is newer.
             AuthMethod::Password(_) | AuthMethod::Token(_) => true,
             AuthMethod::Certificate { issued_ms, .. }
-            | AuthMethod::Bearer { issued_ms: Some(issued_ms) } => issued_ms > deleted_ms,
+            | AuthMethod::Bearer {
+                issued_ms: Some(issued_ms),
+            } => issued_ms > deleted_ms,
             // Without an issue time, it may be the earlier user's.
             AuthMethod::Bearer { issued_ms: None } | AuthMethod::Jaas => false,
         }

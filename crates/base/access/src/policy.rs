@@ -74,14 +74,21 @@ impl DelegationToken {
     /// because the stored record has no field for them.
     #[must_use]
     pub fn new_id(random: &str, key_id: Option<&str>, authorities: &[String]) -> String {
-        let Some(key_id) = key_id else { return random.to_owned() };
+        let Some(key_id) = key_id else {
+            return random.to_owned();
+        };
         let authorities = String::from_iter(authorities.iter().flat_map(|id| [".", id]));
         format!("{random}{authorities}-{key_id}")
     }
 
     /// The keys of the CAs that the token ends with.
     pub fn authorities(&self) -> impl Iterator<Item = &str> {
-        self.id.split('-').next().unwrap_or_default().split('.').skip(1)
+        self.id
+            .split('-')
+            .next()
+            .unwrap_or_default()
+            .split('.')
+            .skip(1)
     }
 
     /// The key of the certificate that asked for the token. `None` after another kind of login, and for a token of an earlier release.
@@ -98,7 +105,9 @@ impl DelegationToken {
 
     /// The owner, the requester and the renewers.
     pub fn principals(&self) -> impl Iterator<Item = &String> {
-        [&self.owner, &self.requester].into_iter().chain(&self.renewers)
+        [&self.owner, &self.requester]
+            .into_iter()
+            .chain(&self.renewers)
     }
 }
 
@@ -182,7 +191,11 @@ impl PolicyChange {
         let change = |hash| PolicyChange::SetCredential {
             user: user.to_owned(),
             hash,
-            credential: Some(Credential::from_password(hash, password.as_bytes(), salt.as_ref())),
+            credential: Some(Credential::from_password(
+                hash,
+                password.as_bytes(),
+                salt.as_ref(),
+            )),
         };
         ScramHash::ALL.map(change).into()
     }
@@ -208,7 +221,11 @@ impl PolicyChange {
     pub fn is_revocation(&self) -> bool {
         matches!(
             self,
-            PolicyChange::RevokeKey { .. } | PolicyChange::SetTokenExpiry { expires_ms: None, .. }
+            PolicyChange::RevokeKey { .. }
+                | PolicyChange::SetTokenExpiry {
+                    expires_ms: None,
+                    ..
+                }
         )
     }
 }
@@ -218,23 +235,45 @@ impl fmt::Display for PolicyChange {
         match self {
             PolicyChange::AddAcl(acl) => write!(f, "add the rule: {acl}"),
             PolicyChange::RemoveAcl(acl) => write!(f, "remove the rule: {acl}"),
-            PolicyChange::SetCredential { user, hash, credential } => {
-                let verb = if credential.is_some() { "set" } else { "remove" };
+            PolicyChange::SetCredential {
+                user,
+                hash,
+                credential,
+            } => {
+                let verb = if credential.is_some() {
+                    "set"
+                } else {
+                    "remove"
+                };
                 write!(f, "{verb} the {} credential of {user}", hash.mechanism())
             }
-            PolicyChange::SetQuota { entity, kind, rate: Some(rate) } => {
+            PolicyChange::SetQuota {
+                entity,
+                kind,
+                rate: Some(rate),
+            } => {
                 write!(f, "set {} of {entity} to {}", kind.name(), rate.get())
             }
-            PolicyChange::SetQuota { entity, kind, rate: None } => {
+            PolicyChange::SetQuota {
+                entity,
+                kind,
+                rate: None,
+            } => {
                 write!(f, "remove {} of {entity}", kind.name())
             }
             PolicyChange::AddToken(token) => {
                 write!(f, "add token {} for {}", token.id, token.owner)
             }
-            PolicyChange::SetTokenExpiry { id, expires_ms: Some(expires_ms) } => {
+            PolicyChange::SetTokenExpiry {
+                id,
+                expires_ms: Some(expires_ms),
+            } => {
                 write!(f, "let token {id} expire at {expires_ms}")
             }
-            PolicyChange::SetTokenExpiry { id, expires_ms: None } => write!(f, "remove token {id}"),
+            PolicyChange::SetTokenExpiry {
+                id,
+                expires_ms: None,
+            } => write!(f, "remove token {id}"),
             PolicyChange::MarkSecured => f.write_str("remember that the cluster demands logins"),
             PolicyChange::AddCopy { source, target } => {
                 write!(f, "apply the read denials of {source} to {target}")
@@ -281,7 +320,9 @@ impl Policy {
     #[must_use]
     pub fn has_password(&self, user: &str, password: &[u8]) -> bool {
         self.users.get(user).is_some_and(|credentials| {
-            credentials.iter().all(|(hash, credential)| credential.verify_password(*hash, password))
+            credentials
+                .iter()
+                .all(|(hash, credential)| credential.verify_password(*hash, password))
         })
     }
 
@@ -395,10 +436,20 @@ impl Policy {
             | PolicyChange::AddCopy { .. }
             | PolicyChange::SetNodeKey(..)
             | PolicyChange::RecordAdminPassword(_) => Ok(()),
-            PolicyChange::SetCredential { user, hash, credential: None } => ensure_exists(
-                self.users.get(user).is_some_and(|credentials| credentials.contains_key(hash)),
+            PolicyChange::SetCredential {
+                user,
+                hash,
+                credential: None,
+            } => ensure_exists(
+                self.users
+                    .get(user)
+                    .is_some_and(|credentials| credentials.contains_key(hash)),
             ),
-            PolicyChange::SetCredential { user, hash, credential: Some(credential) } => {
+            PolicyChange::SetCredential {
+                user,
+                hash,
+                credential: Some(credential),
+            } => {
                 check_name("A user's name", user.as_bytes())?;
                 ensure(
                     !user.ends_with(DELETED_SUFFIX),
@@ -406,7 +457,11 @@ impl Policy {
                 )?;
                 check_name("A salt", &credential.salt)?;
                 let is_imported = *hash == ScramHash::Imported;
-                let iterations = if is_imported { IMPORTED_ITERATIONS } else { ITERATIONS };
+                let iterations = if is_imported {
+                    IMPORTED_ITERATIONS
+                } else {
+                    ITERATIONS
+                };
                 ensure(
                     iterations.contains(&credential.iterations),
                     &format!(
@@ -438,11 +493,16 @@ impl Policy {
             }
             PolicyChange::AddToken(token) => {
                 ensure(
-                    token.key_id().is_none_or(|key_id| !self.revoked_keys.contains_key(key_id)),
+                    token
+                        .key_id()
+                        .is_none_or(|key_id| !self.revoked_keys.contains_key(key_id)),
                     "The key of the requester's certificate is revoked.",
                 )?;
                 let owner = token.owner.strip_prefix("User:").unwrap_or_default();
-                ensure(self.user_id(owner).is_some(), "The token's owner is deleted.")?;
+                ensure(
+                    self.user_id(owner).is_some(),
+                    "The token's owner is deleted.",
+                )?;
                 ensure(
                     token.renewers.len() <= RENEWERS_MAX,
                     &format!("A token has at most {RENEWERS_MAX} renewers."),
@@ -450,8 +510,10 @@ impl Policy {
                 let mut principals = token.renewers.iter().chain([&token.owner]);
                 principals
                     .try_for_each(|principal| check_name("A principal", principal.as_bytes()))?;
-                let requester_tokens =
-                    self.tokens.values().filter(|other| other.requester == token.requester);
+                let requester_tokens = self
+                    .tokens
+                    .values()
+                    .filter(|other| other.requester == token.requester);
                 ensure_below_limit(requester_tokens.count(), TOKENS_PER_REQUESTER_MAX)
                     .and(ensure_below_limit(self.tokens.len(), ENTRIES_MAX))
             }
@@ -462,9 +524,9 @@ impl Policy {
                     self.revoked_keys.len() - usize::from(self.revoked_keys.contains_key(id));
                 ensure_below_limit(other_keys, ENTRIES_MAX)
             }
-            PolicyChange::SetBirth(..) | PolicyChange::SetDeletion(..) => {
-                Err(PolicyError::Value("Only the controller creates a user.".to_owned()))
-            }
+            PolicyChange::SetBirth(..) | PolicyChange::SetDeletion(..) => Err(PolicyError::Value(
+                "Only the controller creates a user.".to_owned(),
+            )),
             PolicyChange::DeleteUser { user, .. } => self.check_deletion(user),
             PolicyChange::EndLogins(user, _) => ensure_exists(self.users.contains_key(user)),
         }
@@ -475,12 +537,26 @@ impl Policy {
         match change {
             PolicyChange::AddAcl(acl) => Arc::make_mut(&mut self.acls).insert(acl.clone()),
             PolicyChange::RemoveAcl(acl) => Arc::make_mut(&mut self.acls).remove(acl),
-            PolicyChange::SetCredential { user, hash, credential } => {
+            PolicyChange::SetCredential {
+                user,
+                hash,
+                credential,
+            } => {
                 let mut replaced = self.users.get(user).cloned().unwrap_or_default();
-                set_nested(Arc::make_mut(&mut self.users), user, *hash, credential.clone());
+                set_nested(
+                    Arc::make_mut(&mut self.users),
+                    user,
+                    *hash,
+                    credential.clone(),
+                );
                 // A SCRAM credential replaces a hash imported from another broker.
                 if credential.is_some() && *hash != ScramHash::Imported {
-                    set_nested(Arc::make_mut(&mut self.users), user, ScramHash::Imported, None);
+                    set_nested(
+                        Arc::make_mut(&mut self.users),
+                        user,
+                        ScramHash::Imported,
+                        None,
+                    );
                 }
                 // The user's last credential is gone, so its sessions and tokens end too.
                 if !self.users.contains_key(user) {
@@ -503,7 +579,11 @@ impl Policy {
             PolicyChange::RecordAdminPassword(admin_password) => {
                 Arc::make_mut(&mut self.admin_passwords).record(admin_password.clone());
             }
-            PolicyChange::DeleteUser { user, at_ms, successor } => {
+            PolicyChange::DeleteUser {
+                user,
+                at_ms,
+                successor,
+            } => {
                 self.delete_user(user, *at_ms, *successor);
             }
             PolicyChange::SetDeletion(user, deletion) => self.set_deletion(user, *deletion),
@@ -523,8 +603,10 @@ impl Policy {
                 Arc::make_mut(&mut self.acls).add_copy(source, target);
             }
             PolicyChange::SetBirth(user, birth) => {
-                Arc::make_mut(&mut self.password_versions).entry(user.clone()).or_default().birth =
-                    *birth;
+                Arc::make_mut(&mut self.password_versions)
+                    .entry(user.clone())
+                    .or_default()
+                    .birth = *birth;
             }
             PolicyChange::EndLogins(user, logins) => {
                 Arc::make_mut(&mut self.password_versions)
@@ -542,7 +624,13 @@ impl Policy {
             PolicyChange::SetTokenExpiry { id, expires_ms } => {
                 let tokens = Arc::make_mut(&mut self.tokens);
                 if let (Some(token), Some(expires_ms)) = (tokens.remove(id), *expires_ms) {
-                    tokens.insert(id.clone(), DelegationToken { expires_ms, ..token });
+                    tokens.insert(
+                        id.clone(),
+                        DelegationToken {
+                            expires_ms,
+                            ..token
+                        },
+                    );
                 }
             }
         }
@@ -557,11 +645,13 @@ impl Policy {
     /// Returns the changes that rebuild this policy from an empty one, for a metadata snapshot.
     pub fn to_changes(&self) -> impl Iterator<Item = PolicyChange> {
         let users = self.users.iter().flat_map(|(user, entries)| {
-            entries.iter().map(|(hash, credential)| PolicyChange::SetCredential {
-                user: user.clone(),
-                hash: *hash,
-                credential: Some(credential.clone()),
-            })
+            entries
+                .iter()
+                .map(|(hash, credential)| PolicyChange::SetCredential {
+                    user: user.clone(),
+                    hash: *hash,
+                    credential: Some(credential.clone()),
+                })
         });
         let quotas = self.quotas.iter().flat_map(|(entity, entries)| {
             entries.iter().map(|(kind, rate)| PolicyChange::SetQuota {
@@ -584,10 +674,13 @@ impl Policy {
                 target: target.clone(),
             })
         });
-        let revocations = self.revoked_keys.iter().map(|(id, subject)| PolicyChange::RevokeKey {
-            id: id.clone(),
-            subject: subject.clone(),
-        });
+        let revocations = self
+            .revoked_keys
+            .iter()
+            .map(|(id, subject)| PolicyChange::RevokeKey {
+                id: id.clone(),
+                subject: subject.clone(),
+            });
         let deletions = (self.deletions.iter())
             .map(|(user, deletion)| PolicyChange::SetDeletion(user.clone(), Some(*deletion)));
         let node_keys = self
@@ -596,8 +689,11 @@ impl Policy {
             .map(|(node, id)| PolicyChange::SetNodeKey(*node, Some(id.clone())));
         let secured = self.is_secured.then_some(PolicyChange::MarkSecured);
         // The recorded values of `admin.password` have to follow the users, because setting a credential marks them as withdrawn.
-        let admin_passwords =
-            self.admin_passwords.iter().cloned().map(PolicyChange::RecordAdminPassword);
+        let admin_passwords = self
+            .admin_passwords
+            .iter()
+            .cloned()
+            .map(PolicyChange::RecordAdminPassword);
 
         // Password versions and revocations come before the tokens, because applying one searches all tokens.
         password_versions
@@ -632,7 +728,11 @@ fn set_nested<K: Ord + Clone, L: Ord, V>(
 }
 
 fn ensure(condition: bool, message: &str) -> Result<(), PolicyError> {
-    if condition { Ok(()) } else { Err(PolicyError::Value(message.to_owned())) }
+    if condition {
+        Ok(())
+    } else {
+        Err(PolicyError::Value(message.to_owned()))
+    }
 }
 
 fn check_name(label: &str, name: &[u8]) -> Result<(), PolicyError> {
@@ -644,7 +744,9 @@ fn check_name(label: &str, name: &[u8]) -> Result<(), PolicyError> {
 
 /// Validates the key id and the subject of a certificate that is to be revoked.
 fn check_revocation(key_id: &str, subject: &str) -> Result<(), PolicyError> {
-    let is_hexadecimal = key_id.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'));
+    let is_hexadecimal = key_id
+        .bytes()
+        .all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'));
     ensure(
         key_id.len() == KEY_ID_DIGITS && is_hexadecimal,
         &format!("The id of a key has {KEY_ID_DIGITS} hexadecimal digits."),
@@ -660,11 +762,17 @@ fn check_acl(acl: &Acl) -> Result<(), PolicyError> {
     check_name("The name of a resource", acl.name.as_bytes())?;
     check_name("A principal", acl.principal.as_bytes())?;
     check_name("A host", acl.host.as_bytes())?;
-    ensure(acl.principal.contains(':'), "A principal has the form User:NAME.")?;
+    ensure(
+        acl.principal.contains(':'),
+        "A principal has the form User:NAME.",
+    )?;
 
     // Any address will do: the result is `None` only if the host does not parse.
     let is_valid_host = acl.matches_host(Ipv4Addr::LOCALHOST.into()).is_some();
-    ensure(is_valid_host, "A host is an IP address, a network such as 10.0.0.0/8, or *.")?;
+    ensure(
+        is_valid_host,
+        "A host is an IP address, a network such as 10.0.0.0/8, or *.",
+    )?;
     ensure(
         acl.mqtt_filter()
             .is_none_or(|filter| !acl.is_prefix && names::AclPattern::is_valid(filter)),
@@ -673,7 +781,9 @@ fn check_acl(acl: &Acl) -> Result<(), PolicyError> {
 
     let is_valid_token = |token: &str| {
         matches!(token, "%u" | "*" | ">")
-            || !["%u", "%c", "*", ">"].iter().any(|wildcard| token.contains(wildcard))
+            || !["%u", "%c", "*", ">"]
+                .iter()
+                .any(|wildcard| token.contains(wildcard))
     };
     ensure(
         acl.nats_filter().is_none_or(|filter| {
@@ -691,11 +801,16 @@ fn check_acl(acl: &Acl) -> Result<(), PolicyError> {
                 && matches!(acl.action, Action::Create | Action::Write | Action::Read),
             "An ACL with an AMQP pattern is literal, and allows create, write or read.",
         )?;
-        Regex::from(regex.to_owned()).check().map_err(PolicyError::Value)?;
+        Regex::from(regex.to_owned())
+            .check()
+            .map_err(PolicyError::Value)?;
     }
 
     let has_valid_name = acl.kind != ResourceKind::Cluster || acl.name == Resource::CLUSTER.name;
-    ensure(has_valid_name, "The name of the cluster resource is kafka-cluster.")
+    ensure(
+        has_valid_name,
+        "The name of the cluster resource is kafka-cluster.",
+    )
 }
 
 /// Checks that the entity is valid and fits the kind of quota, and that the rate is a positive number.
@@ -706,14 +821,20 @@ fn check_quota(
 ) -> Result<(), PolicyError> {
     let is_address = entity.ip.is_some();
     let is_client = entity.user.is_some() || entity.client.is_some();
-    ensure(is_address != is_client, "A quota is for a user, a client id, both, or an address.")?;
+    ensure(
+        is_address != is_client,
+        "A quota is for a user, a client id, both, or an address.",
+    )?;
     ensure(
         is_address == (kind == QuotaKind::Connections),
         "connection_creation_rate is for addresses, and is their only quota.",
     )?;
     for name in entity.parts().filter_map(|(_, name)| name) {
         check_name("A name", name.as_bytes())?;
-        ensure(!is_address || name.parse::<IpAddr>().is_ok(), "The name is not an IP address.")?;
+        ensure(
+            !is_address || name.parse::<IpAddr>().is_ok(),
+            "The name is not an IP address.",
+        )?;
     }
 
     ensure(

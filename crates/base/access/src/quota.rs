@@ -23,8 +23,13 @@ pub enum QuotaKind {
 
 impl QuotaKind {
     /// Every kind.
-    pub const ALL: [QuotaKind; 5] =
-        [Self::Produce, Self::Fetch, Self::RequestTime, Self::Mutations, Self::Connections];
+    pub const ALL: [QuotaKind; 5] = [
+        Self::Produce,
+        Self::Fetch,
+        Self::RequestTime,
+        Self::Mutations,
+        Self::Connections,
+    ];
 
     /// Its name in Kafka.
     #[must_use]
@@ -135,15 +140,22 @@ impl QuotaEntity {
 
     /// The parts with Kafka's type names.
     pub fn parts(&self) -> impl Iterator<Item = (&'static str, Option<&str>)> {
-        let all = [("user", &self.user), ("client-id", &self.client), ("ip", &self.ip)];
-        all.into_iter().filter_map(|(kind, name)| Some((kind, name.as_ref()?.text())))
+        let all = [
+            ("user", &self.user),
+            ("client-id", &self.client),
+            ("ip", &self.ip),
+        ];
+        all.into_iter()
+            .filter_map(|(kind, name)| Some((kind, name.as_ref()?.text())))
     }
 
     /// Lists the entities whose quota may apply to this client, in Kafka's order of precedence. Each part is tried with its name, then as the default, then left out.
     pub(crate) fn candidates(&self) -> impl Iterator<Item = QuotaEntity> {
         let alternatives = |part: &Option<EntityName>| {
-            let name_then_default =
-                part.clone().into_iter().flat_map(|name| [Some(name), Some(EntityName::Default)]);
+            let name_then_default = part
+                .clone()
+                .into_iter()
+                .flat_map(|name| [Some(name), Some(EntityName::Default)]);
             name_then_default.chain([None])
         };
         let pairs = alternatives(&self.user).flat_map(move |user| {

@@ -28,7 +28,10 @@ impl Regex {
     #[must_use]
     pub fn is_match(&self, name: &str) -> bool {
         self.as_str() == ".*"
-            || self.compiled().as_ref().is_ok_and(|regex| regex.is_match(name).unwrap_or(false))
+            || self
+                .compiled()
+                .as_ref()
+                .is_ok_and(|regex| regex.is_match(name).unwrap_or(false))
     }
 
     /// Returns the compiled expression, or why it is invalid or too large. The first call compiles it and caches the result.
@@ -36,7 +39,9 @@ impl Regex {
         self.0.1.get_or_init(|| {
             let text = self.as_str();
             if text.len() > NAME_BYTES_MAX {
-                return Err(format!("A regular expression has at most {NAME_BYTES_MAX} bytes."));
+                return Err(format!(
+                    "A regular expression has at most {NAME_BYTES_MAX} bytes."
+                ));
             }
 
             // The size limit applies to each part of the expression separately, and each group or escape can begin a part.
@@ -46,7 +51,9 @@ impl Regex {
                 .backtrack_limit(REGEX_STEPS_MAX)
                 // The divisor is capped, so that an expression with many small parts still compiles.
                 .delegate_size_limit(REGEX_BYTES_MAX / parts.min(16));
-            builder.build().map_err(|error| format!("'{text}' is no regular expression: {error}"))
+            builder
+                .build()
+                .map_err(|error| format!("'{text}' is no regular expression: {error}"))
         })
     }
 }
@@ -108,7 +115,11 @@ mod tests {
             (r"^[^\W\d]\\w$", r"a\w", true),
         ] {
             let regex = super::Regex::from(text.to_owned());
-            assert_eq!((regex.check(), regex.is_match(name)), (Ok(()), expected), "{text}");
+            assert_eq!(
+                (regex.check(), regex.is_match(name)),
+                (Ok(()), expected),
+                "{text}"
+            );
         }
     }
 }

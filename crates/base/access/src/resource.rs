@@ -103,9 +103,16 @@ impl ResourceKind {
     pub const fn actions(self) -> &'static [Action] {
         use Action::*;
         match self {
-            ResourceKind::Topic => {
-                &[Read, Write, Create, Delete, Alter, Describe, DescribeConfigs, AlterConfigs]
-            }
+            ResourceKind::Topic => &[
+                Read,
+                Write,
+                Create,
+                Delete,
+                Alter,
+                Describe,
+                DescribeConfigs,
+                AlterConfigs,
+            ],
             ResourceKind::Group => &[Read, Delete, Describe, DescribeConfigs, AlterConfigs],
             ResourceKind::Cluster => &[
                 Create,
@@ -180,31 +187,43 @@ pub struct Resource<'a> {
 
 impl<'a> Resource<'a> {
     /// The cluster, which always has this name.
-    pub const CLUSTER: Resource<'static> =
-        Resource { kind: ResourceKind::Cluster, name: "kafka-cluster" };
+    pub const CLUSTER: Resource<'static> = Resource {
+        kind: ResourceKind::Cluster,
+        name: "kafka-cluster",
+    };
 
     /// A topic.
     #[must_use]
     pub fn topic(name: &'a str) -> Resource<'a> {
-        Resource { kind: ResourceKind::Topic, name }
+        Resource {
+            kind: ResourceKind::Topic,
+            name,
+        }
     }
 
     /// A group.
     #[must_use]
     pub fn group(name: &'a str) -> Resource<'a> {
-        Resource { kind: ResourceKind::Group, name }
+        Resource {
+            kind: ResourceKind::Group,
+            name,
+        }
     }
 
     /// The MQTT topic or filter, if this resource stands for MQTT topics.
     #[must_use]
     pub fn mqtt_filter(self) -> Option<&'a str> {
-        self.name.strip_prefix(MQTT_ACL_PREFIX).filter(|_| self.kind == ResourceKind::Topic)
+        self.name
+            .strip_prefix(MQTT_ACL_PREFIX)
+            .filter(|_| self.kind == ResourceKind::Topic)
     }
 
     /// The NATS subject or filter, if this resource stands for NATS subjects.
     #[must_use]
     pub fn nats_filter(self) -> Option<&'a str> {
-        self.name.strip_prefix(NATS_ACL_PREFIX).filter(|_| self.kind == ResourceKind::Topic)
+        self.name
+            .strip_prefix(NATS_ACL_PREFIX)
+            .filter(|_| self.kind == ResourceKind::Topic)
     }
 
     /// The escaped virtual host and the name of an AMQP exchange, if it stands for one.
@@ -240,7 +259,10 @@ impl<'a> Resource<'a> {
     /// A transactional id.
     #[must_use]
     pub fn transactional_id(name: &'a str) -> Resource<'a> {
-        Resource { kind: ResourceKind::TransactionalId, name }
+        Resource {
+            kind: ResourceKind::TransactionalId,
+            name,
+        }
     }
 }
 

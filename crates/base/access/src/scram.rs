@@ -30,7 +30,9 @@ impl ScramHash {
     /// The hash with this number.
     #[must_use]
     pub fn from_number(number: i8) -> Option<ScramHash> {
-        ScramHash::ALL.into_iter().find(|hash| *hash as i8 == number)
+        ScramHash::ALL
+            .into_iter()
+            .find(|hash| *hash as i8 == number)
     }
 
     /// The name of the SASL mechanism.
@@ -46,7 +48,10 @@ impl ScramHash {
     /// The HMAC of a message.
     #[must_use]
     pub fn sign(self, key: &Secret, message: &[u8]) -> Secret {
-        Secret::new(hmac::sign(&hmac::Key::new(self.algorithms().0, key.expose()), message))
+        Secret::new(hmac::sign(
+            &hmac::Key::new(self.algorithms().0, key.expose()),
+            message,
+        ))
     }
 
     /// The salted password, from which all keys are derived.
@@ -60,7 +65,10 @@ impl ScramHash {
     }
 
     pub(crate) fn digest(self, bytes: &[u8]) -> Secret {
-        Secret::new(digest::digest(self.algorithms().0.digest_algorithm(), bytes))
+        Secret::new(digest::digest(
+            self.algorithms().0.digest_algorithm(),
+            bytes,
+        ))
     }
 
     fn algorithms(self) -> (hmac::Algorithm, pbkdf2::Algorithm) {
@@ -106,7 +114,9 @@ impl Mechanism {
     /// The mechanism with this name, in any case.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Mechanism> {
-        Self::ALL.into_iter().find(|mechanism| mechanism.name().eq_ignore_ascii_case(name))
+        Self::ALL
+            .into_iter()
+            .find(|mechanism| mechanism.name().eq_ignore_ascii_case(name))
     }
 }
 
@@ -142,7 +152,12 @@ impl Credential {
     #[must_use]
     pub fn from_password(hash: ScramHash, password: &[u8], salt: &[u8]) -> Credential {
         let iterations = *ITERATIONS.start();
-        Credential::new(hash, &hash.salted_password(password, salt, iterations), salt, iterations)
+        Credential::new(
+            hash,
+            &hash.salted_password(password, salt, iterations),
+            salt,
+            iterations,
+        )
     }
 
     /// Whether this is the credential of `password`. Takes about a millisecond.
@@ -158,7 +173,11 @@ impl Credential {
     /// A key for protocols that sign requests with a shared secret. It changes with the password.
     #[must_use]
     pub fn signing_key(&self) -> String {
-        URL_SAFE_NO_PAD.encode(ScramHash::Sha256.sign(&self.server_key, b"Signing Key").expose())
+        URL_SAFE_NO_PAD.encode(
+            ScramHash::Sha256
+                .sign(&self.server_key, b"Signing Key")
+                .expose(),
+        )
     }
 }
 
@@ -167,7 +186,9 @@ const CLIENT_KEY: &[u8] = b"Client Key";
 /// Splits off the GS2 header that SCRAM and OAUTHBEARER begin with (RFC 5801). Returns the authorization identity, if the client names one, and the rest of the message. Returns `None` if the header is malformed or demands channel binding.
 #[must_use]
 pub fn split_gs2_header(message: &str) -> Option<(Option<String>, &str)> {
-    let rest = message.strip_prefix("n,").or_else(|| message.strip_prefix("y,"))?;
+    let rest = message
+        .strip_prefix("n,")
+        .or_else(|| message.strip_prefix("y,"))?;
     match rest.split_once(',')? {
         ("", rest) => Some((None, rest)),
         (authzid, rest) => Some((Some(unescape(authzid.strip_prefix("a=")?)?), rest)),
@@ -230,7 +251,10 @@ impl ScramClientFirst {
         let (without_proof, proof) = client_final.rsplit_once(",p=")?;
         let mut fields = without_proof.split(',');
         let header = STANDARD.decode(fields.next()?.strip_prefix("c=")?).ok()?;
-        let client_nonce = fields.next()?.strip_prefix("r=")?.strip_suffix(server_nonce)?;
+        let client_nonce = fields
+            .next()?
+            .strip_prefix("r=")?
+            .strip_suffix(server_nonce)?;
 
         // librdkafka before 2.6.1 sends its own nonce twice.
         if header != self.gs2_header.as_bytes()
@@ -254,8 +278,10 @@ impl ScramClientFirst {
     #[must_use]
     pub fn new(user: &str, is_token: bool, nonce: &str) -> ScramClientFirst {
         let escaped_user = user.replace('=', "=3D").replace(',', "=2C");
-        let bare =
-            format!("n={escaped_user},r={nonce}{}", if is_token { ",tokenauth=true" } else { "" });
+        let bare = format!(
+            "n={escaped_user},r={nonce}{}",
+            if is_token { ",tokenauth=true" } else { "" }
+        );
         ScramClientFirst {
             user: user.to_owned(),
             is_token,
@@ -280,8 +306,10 @@ impl ScramClientFirst {
         server_first: &str,
     ) -> Option<ScramClientFinal> {
         let mut fields = server_first.split(',');
-        let nonce =
-            fields.next()?.strip_prefix("r=").filter(|nonce| nonce.starts_with(&self.nonce))?;
+        let nonce = fields
+            .next()?
+            .strip_prefix("r=")
+            .filter(|nonce| nonce.starts_with(&self.nonce))?;
         let salt = STANDARD.decode(fields.next()?.strip_prefix("s=")?).ok()?;
         let iterations = fields
             .next()?
@@ -294,7 +322,10 @@ impl ScramClientFirst {
         let without_proof = format!("c={},r={nonce}", STANDARD.encode(&self.gs2_header));
         let auth_message = format!("{},{server_first},{without_proof}", self.client_first_bare);
         let signature = hash.sign(&credential.stored_key, auth_message.as_bytes());
-        let proof = xor(hash.sign(&salted_password, CLIENT_KEY).expose(), signature.expose())?;
+        let proof = xor(
+            hash.sign(&salted_password, CLIENT_KEY).expose(),
+            signature.expose(),
+        )?;
         Some(ScramClientFinal {
             message: format!("{without_proof},p={}", STANDARD.encode(proof)),
             expected_server_final: Secret::new(server_final_message(
@@ -321,7 +352,10 @@ pub struct ScramClientFinal {
 fn server_final_message(hash: ScramHash, credential: &Credential, auth_message: &str) -> String {
     format!(
         "v={}",
-        STANDARD.encode(hash.sign(&credential.server_key, auth_message.as_bytes()).expose())
+        STANDARD.encode(
+            hash.sign(&credential.server_key, auth_message.as_bytes())
+                .expose()
+        )
     )
 }
 

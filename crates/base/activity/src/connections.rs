@@ -101,7 +101,10 @@ impl Connections {
     pub fn new(env: env::Env) -> Arc<Connections> {
         let last_id = (env.clock.wall_ms() / 10 % 100_000_000).unsigned_abs();
         Arc::new(Connections {
-            table: Mutex::new(ConnectionTable { last_id, ..ConnectionTable::default() }),
+            table: Mutex::new(ConnectionTable {
+                last_id,
+                ..ConnectionTable::default()
+            }),
             cached_totals: Mutex::default(),
             env,
         })
@@ -190,7 +193,9 @@ impl Connections {
             *cached_totals = self.totals();
             *cached_at_ms = now_ms;
         }
-        cached_totals.get(protocol).map_or([0; 2], |totals| totals.traffic)
+        cached_totals
+            .get(protocol)
+            .map_or([0; 2], |totals| totals.traffic)
     }
 
     /// Returns, for each protocol that has had a connection, the number of open connections and the traffic of the open and closed ones.
@@ -202,7 +207,10 @@ impl Connections {
                 .closed_traffic
                 .iter()
                 .map(|(protocol, &traffic)| (*protocol, ConnectionTotals { open: 0, traffic }));
-            (BTreeMap::from_iter(closed), Vec::from_iter(table.open.values().cloned()))
+            (
+                BTreeMap::from_iter(closed),
+                Vec::from_iter(table.open.values().cloned()),
+            )
         };
         for connection in open {
             let totals = totals.entry(connection.protocol).or_default();
@@ -217,7 +225,9 @@ impl Connection {
     /// The bytes that it has received and sent.
     #[must_use]
     pub fn traffic(&self) -> [u64; 2] {
-        self.socket.as_ref().map_or([0; 2], |socket| socket.traffic())
+        self.socket
+            .as_ref()
+            .map_or([0; 2], |socket| socket.traffic())
     }
 
     /// A copy of what is known about its client so far.
@@ -232,7 +242,9 @@ impl Connection {
     }
 
     fn add_traffic_to(&self, sums: &mut [u64; 2]) {
-        sums.iter_mut().zip(self.traffic()).for_each(|(sum, bytes)| *sum += bytes);
+        sums.iter_mut()
+            .zip(self.traffic())
+            .for_each(|(sum, bytes)| *sum += bytes);
     }
 }
 
@@ -243,7 +255,9 @@ impl Registration {
         serve: impl FnOnce(Option<Registration>) -> F,
     ) -> TaskLocalFuture<Option<Arc<Connection>>, F> {
         CURRENT.scope(
-            registration.as_ref().map(|registration| registration.1.clone()),
+            registration
+                .as_ref()
+                .map(|registration| registration.1.clone()),
             serve(registration),
         )
     }
@@ -261,7 +275,9 @@ impl Drop for Registration {
 /// Updates the client details of the current task's connection. Does nothing outside the task of a connection.
 fn update_client_details(update: impl FnOnce(&mut ClientDetails)) {
     _ = CURRENT.try_with(|current| {
-        current.as_ref().map(|connection| update(&mut connection.client_details.lock()))
+        current
+            .as_ref()
+            .map(|connection| update(&mut connection.client_details.lock()))
     });
 }
 
@@ -336,12 +352,17 @@ fn add_used_name(names: &mut Vec<UsedName>, name: &str, kind: NameKind) {
     if !names.iter().any(|used| *used.name == *name) {
         names.drain(..(names.len() + 1).saturating_sub(USED_NAMES_MAX));
         names.reserve_exact(1);
-        names.push(UsedName { name: name.into(), is_topic: kind == NameKind::Topic });
+        names.push(UsedName {
+            name: name.into(),
+            is_topic: kind == NameKind::Topic,
+        });
     }
 }
 
 /// The id of this task's connection.
 #[must_use]
 pub fn current_connection_id() -> Option<u64> {
-    CURRENT.try_with(|current| current.as_ref().map(|connection| connection.id)).ok()?
+    CURRENT
+        .try_with(|current| current.as_ref().map(|connection| connection.id))
+        .ok()?
 }

@@ -61,7 +61,10 @@ impl<'a> DropDetails<'a> {
     /// Creates details with only a text, without a topic or an offset.
     #[must_use]
     pub fn detail(detail: &'a str) -> DropDetails<'a> {
-        DropDetails { detail, ..DropDetails::default() }
+        DropDetails {
+            detail,
+            ..DropDetails::default()
+        }
     }
 }
 
@@ -75,24 +78,41 @@ pub fn record(protocol: &'static str, reason: &'static str, count: u64, details:
     }
 
     let connection = CURRENT.try_with(Clone::clone).ok().flatten();
-    let (user, client_id) =
-        connection.as_ref().map(|connection| connection.user_and_client_id()).unwrap_or_default();
-    let (protocol, peer) = connection
-        .map_or((protocol, None), |connection| (connection.protocol, Some(connection.peer)));
-    let DropDetails { topic, partition_offset, .. } = details;
+    let (user, client_id) = connection
+        .as_ref()
+        .map(|connection| connection.user_and_client_id())
+        .unwrap_or_default();
+    let (protocol, peer) = connection.map_or((protocol, None), |connection| {
+        (connection.protocol, Some(connection.peer))
+    });
+    let DropDetails {
+        topic,
+        partition_offset,
+        ..
+    } = details;
     let detail = truncate_text(details.detail);
     let can_merge = |entry: &&mut DropEntry| {
-        entry.partition_offsets.as_ref().map(|(partition, offsets)| (*partition, offsets.end))
+        entry
+            .partition_offsets
+            .as_ref()
+            .map(|(partition, offsets)| (*partition, offsets.end))
             == partition_offset
             && (entry.topic.as_deref(), &*entry.detail) == (topic, detail)
-            && (entry.peer.map(|address| address.ip()), &entry.user, &entry.client_id)
-                == (peer.map(|address| address.ip()), &user, &client_id)
+            && (
+                entry.peer.map(|address| address.ip()),
+                &entry.user,
+                &entry.client_id,
+            ) == (peer.map(|address| address.ip()), &user, &client_id)
     };
 
     let now = Deadline::after(Duration::ZERO);
     let mut recent_drops = RECENT_DROPS.lock();
     let entries = recent_drops.entry([protocol, reason]).or_default();
-    if let Some(entry) = entries.iter_mut().take(MERGE_CANDIDATES_MAX).find(can_merge) {
+    if let Some(entry) = entries
+        .iter_mut()
+        .take(MERGE_CANDIDATES_MAX)
+        .find(can_merge)
+    {
         entry.last_at = now;
         entry.peer = peer;
         entry.count += count;

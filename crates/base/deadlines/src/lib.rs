@@ -51,12 +51,18 @@ impl<T: Copy + Ord, K: Ord, V> Deadlines<T, K, V> {
 
     /// The keys whose deadlines are at or before `now`, earliest first.
     pub fn due(&self, now: T) -> impl Iterator<Item = &K> {
-        self.0.keys().take_while(move |(due, _)| *due <= now).map(|(_, key)| key)
+        self.0
+            .keys()
+            .take_while(move |(due, _)| *due <= now)
+            .map(|(_, key)| key)
     }
 
     /// Removes the earliest deadline, if it is at or before `now`.
     pub fn pop_due(&mut self, now: T) -> Option<((T, K), V)> {
-        self.0.first_entry().filter(|entry| entry.key().0 <= now).map(|entry| entry.remove_entry())
+        self.0
+            .first_entry()
+            .filter(|entry| entry.key().0 <= now)
+            .map(|entry| entry.remove_entry())
     }
 }
 

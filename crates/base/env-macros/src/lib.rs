@@ -17,15 +17,26 @@ use syn::{
 /// lifetime, if there is one. A type parameter has to be `'static`, or behind a reference.
 #[proc_macro_attribute]
 pub fn boxed(argument: TokenStream, function: TokenStream) -> TokenStream {
-    expand(argument.into(), function.into()).unwrap_or_else(Error::into_compile_error).into()
+    expand(argument.into(), function.into())
+        .unwrap_or_else(Error::into_compile_error)
+        .into()
 }
 
 /// Rewrites an `async fn` into a plain function that returns its body as a boxed future.
 fn expand(argument: Tokens, function: Tokens) -> syn::Result<Tokens> {
     let send = send_bound(argument)?;
-    let ItemFn { attrs, vis, mut sig, block, .. } = syn::parse2(function)?;
+    let ItemFn {
+        attrs,
+        vis,
+        mut sig,
+        block,
+        ..
+    } = syn::parse2(function)?;
     if sig.asyncness.take().is_none() {
-        return Err(Error::new_spanned(sig.fn_token, "`boxed` needs an `async fn`"));
+        return Err(Error::new_spanned(
+            sig.fn_token,
+            "`boxed` needs an `async fn`",
+        ));
     }
 
     let lifetime = first_lifetime(&mut sig.generics);
@@ -54,7 +65,10 @@ fn send_bound(argument: Tokens) -> syn::Result<Tokens> {
     match argument.to_string().replace(' ', "").as_str() {
         "" => Ok(quote!(+ ::std::marker::Send)),
         "?Send" => Ok(quote!()),
-        _ => Err(Error::new_spanned(argument, "`boxed` takes no argument but `?Send`")),
+        _ => Err(Error::new_spanned(
+            argument,
+            "`boxed` takes no argument but `?Send`",
+        )),
     }
 }
 

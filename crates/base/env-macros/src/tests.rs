@@ -10,7 +10,12 @@ fn check(argument: &str, signature: &str, expected: &str) {
     };
 
     let mut text = text.replace(' ', "");
-    for noise in ["::std::pin::", "::std::future::", "::std::marker::", "{Box::pin(asyncmove{})}"] {
+    for noise in [
+        "::std::pin::",
+        "::std::future::",
+        "::std::marker::",
+        "{Box::pin(asyncmove{})}",
+    ] {
         text = text.replace(noise, "");
     }
     assert_eq!(text, expected.replace(' ', ""));
@@ -38,5 +43,9 @@ fn a_lifetime_behind_a_reference_stays_elided() {
 #[test]
 fn a_wrong_use_is_named() {
     check("", "fn f()", "`boxed` needs an `async fn`");
-    check("Sync", "async fn f()", "`boxed` takes no argument but `?Send`");
+    check(
+        "Sync",
+        "async fn f()",
+        "`boxed` takes no argument but `?Send`",
+    );
 }

@@ -8,7 +8,9 @@ use crate::machine::Env;
 /// The exponential backoff before the next retry: `initial`, doubled once per earlier failure, and at most `max`.
 #[must_use]
 pub fn exponential_backoff(initial: Duration, max: Duration, earlier_failures: u32) -> Duration {
-    initial.saturating_mul(2_u32.saturating_pow(earlier_failures)).min(max)
+    initial
+        .saturating_mul(2_u32.saturating_pow(earlier_failures))
+        .min(max)
 }
 
 /// The waits of one operation, counted from its start.
@@ -29,7 +31,12 @@ impl<'a> Backoff<'a> {
         timeout: Duration,
     ) -> Self {
         let deadline = env.clock.monotonic().saturating_add(timeout);
-        Backoff { env, next_wait: initial_wait, max_wait, deadline }
+        Backoff {
+            env,
+            next_wait: initial_wait,
+            max_wait,
+            deadline,
+        }
     }
 
     /// Time left before the deadline.

@@ -31,9 +31,14 @@ pub struct SystemClock {
 impl SystemClock {
     /// Creates a clock whose monotonic time starts at zero now.
     #[must_use]
-    #[expect(clippy::disallowed_methods, reason = "env may call the operating system")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "env may call the operating system"
+    )]
     pub fn new() -> SystemClock {
-        SystemClock { start: Instant::now() }
+        SystemClock {
+            start: Instant::now(),
+        }
     }
 }
 
@@ -44,7 +49,10 @@ impl Default for SystemClock {
 }
 
 impl Clock for SystemClock {
-    #[expect(clippy::disallowed_methods, reason = "env may call the operating system")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "env may call the operating system"
+    )]
     fn wall_ms(&self) -> i64 {
         let now = SystemTime::now();
         match now.duration_since(SystemTime::UNIX_EPOCH) {
@@ -61,7 +69,10 @@ impl Clock for SystemClock {
 }
 
 /// Waits on the runtime's timer, which a simulation can pause and advance.
-#[expect(clippy::disallowed_methods, reason = "env may call the operating system")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "env may call the operating system"
+)]
 pub async fn sleep(duration: Duration) {
     tokio::time::sleep(duration).await;
 }
@@ -86,14 +97,20 @@ const NEVER: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 impl Deadline {
     /// The point in time `duration` from now.
     #[must_use]
-    #[expect(clippy::disallowed_methods, reason = "env may call the operating system")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "env may call the operating system"
+    )]
     pub fn after(duration: Duration) -> Deadline {
         Deadline(tokio::time::Instant::now() + duration.min(NEVER))
     }
 
     /// Whether the deadline has passed. Never true before a [`Timer`] set to it is due.
     #[must_use]
-    #[expect(clippy::disallowed_methods, reason = "env may call the operating system")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "env may call the operating system"
+    )]
     pub fn has_passed(self) -> bool {
         tokio::time::Instant::now() >= self.0
     }
@@ -113,7 +130,9 @@ impl Deadline {
     /// How long ago the deadline passed. Zero if it has not.
     #[must_use]
     pub fn elapsed(self) -> Duration {
-        Deadline::after(Duration::ZERO).0.saturating_duration_since(self.0)
+        Deadline::after(Duration::ZERO)
+            .0
+            .saturating_duration_since(self.0)
     }
 }
 
@@ -130,7 +149,10 @@ impl Timer {
     /// Creates a timer that is due at `deadline`.
     #[must_use]
     pub fn at(deadline: Deadline) -> Timer {
-        Timer { sleep: Box::pin(tokio::time::sleep_until(deadline.0)), waker: None }
+        Timer {
+            sleep: Box::pin(tokio::time::sleep_until(deadline.0)),
+            waker: None,
+        }
     }
 
     /// The time at which the timer is due.
@@ -149,8 +171,16 @@ impl Timer {
     /// it becomes due.
     pub fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
         // This task's waker is already registered, so a look at the timer is enough.
-        if self.waker.as_ref().is_some_and(|waker| waker.will_wake(context.waker())) {
-            return if self.sleep.is_elapsed() { Poll::Ready(()) } else { Poll::Pending };
+        if self
+            .waker
+            .as_ref()
+            .is_some_and(|waker| waker.will_wake(context.waker()))
+        {
+            return if self.sleep.is_elapsed() {
+                Poll::Ready(())
+            } else {
+                Poll::Pending
+            };
         }
         // Without `unconstrained`, `Pending` could also mean that the task has used up tokio's cooperative budget. The timer would then have no waker.
         let poll_result = pin!(tokio::task::unconstrained(self.sleep.as_mut())).poll(context);

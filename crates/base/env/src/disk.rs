@@ -171,12 +171,16 @@ pub trait File: Send + Sync + Debug {
 impl dyn File + '_ {
     /// Reads exactly `bytes.len()` bytes, or fails with `UnexpectedEof`.
     pub fn read_exact_at(&self, bytes: &mut [u8], position: u64) -> io::Result<()> {
-        read_exact_with(bytes, position, |bytes, position| self.read_at(bytes, position))
+        read_exact_with(bytes, position, |bytes, position| {
+            self.read_at(bytes, position)
+        })
     }
 
     /// Reads exactly `bytes.len()` bytes with [`File::read_uncached`], or fails with `UnexpectedEof`.
     pub fn read_exact_uncached(&self, bytes: &mut [u8], position: u64) -> io::Result<()> {
-        read_exact_with(bytes, position, |bytes, position| self.read_uncached(bytes, position))
+        read_exact_with(bytes, position, |bytes, position| {
+            self.read_uncached(bytes, position)
+        })
     }
 }
 

@@ -25,16 +25,22 @@ impl Event {
     ///
     /// Call this within the runtime of the task that will wait for it.
     #[must_use]
-    #[expect(deprecated, reason = "it is sound for an `OwnedFd`, and its successor needs `unsafe`")]
+    #[expect(
+        deprecated,
+        reason = "it is sound for an `OwnedFd`, and its successor needs `unsafe`"
+    )]
     pub fn new(net: &Net) -> Event {
         let descriptor = match net {
-            Net::System => {
-                os::event_fd().and_then(|fd| AsyncFd::with_interest(fd, Interest::READABLE)).ok()
-            }
+            Net::System => os::event_fd()
+                .and_then(|fd| AsyncFd::with_interest(fd, Interest::READABLE))
+                .ok(),
             Net::Simulated(_) => None,
             Net::Layered(inner, _) => return Event::new(inner),
         };
-        Event { descriptor, fallback: Notify::new() }
+        Event {
+            descriptor,
+            fallback: Notify::new(),
+        }
     }
 
     /// Wakes the task.
@@ -53,7 +59,11 @@ impl Event {
             return true;
         };
         // The `eventfd` is polled edge-triggered and each write is an edge, so nobody has to read its counter.
-        descriptor.readable().await.map(|mut ready| ready.clear_ready()).is_ok()
+        descriptor
+            .readable()
+            .await
+            .map(|mut ready| ready.clear_ready())
+            .is_ok()
     }
 }
 
@@ -68,9 +78,15 @@ mod tests {
     async fn each_notification_ends_one_wait() {
         let event = Event::new(&Net::System);
         for _ in 0..3 {
-            assert_eq!(timeout(Duration::from_millis(5), event.notified()).await, None);
+            assert_eq!(
+                timeout(Duration::from_millis(5), event.notified()).await,
+                None
+            );
             event.notify();
-            assert_eq!(timeout(Duration::from_secs(10), event.notified()).await, Some(true));
+            assert_eq!(
+                timeout(Duration::from_secs(10), event.notified()).await,
+                Some(true)
+            );
         }
     }
 }

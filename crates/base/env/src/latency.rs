@@ -67,7 +67,11 @@ impl Latency {
     /// The mean latency of the last operations, without the slowest few. Samples that are still missing count as zero, so the mean is too low at first. `None` if there was no operation in the last `SAMPLE_TTL`.
     #[must_use]
     pub fn average(&self, now: Duration) -> Option<Duration> {
-        let LatencyState { mut samples, last_progress_at: progress_at, .. } = *self.0.lock();
+        let LatencyState {
+            mut samples,
+            last_progress_at: progress_at,
+            ..
+        } = *self.0.lock();
         samples.sort_unstable();
 
         let sum: Duration = samples.iter().take(SAMPLES_COUNTED as usize).sum();
@@ -79,13 +83,18 @@ impl DiskLatency {
     /// How long the disk has not responded.
     #[must_use]
     pub fn stalled_for(&self, now: Duration) -> Duration {
-        self.syncs.stalled_for(now).max(self.probes.stalled_for(now))
+        self.syncs
+            .stalled_for(now)
+            .max(self.probes.stalled_for(now))
     }
 
     /// How long a sync takes. Uses the probes if there are recent ones, because the other syncs depend on the load.
     #[must_use]
     pub fn average(&self, now: Duration) -> Duration {
-        self.probes.average(now).or_else(|| self.syncs.average(now)).unwrap_or_default()
+        self.probes
+            .average(now)
+            .or_else(|| self.syncs.average(now))
+            .unwrap_or_default()
     }
 }
 

@@ -34,7 +34,11 @@ pub fn install(scheduler: &'static dyn Scheduler) {
 /// reaches it.
 #[must_use]
 pub fn limit_or_tiny<T>(usual: T, tiny: T) -> T {
-    if installed().is_some_and(Scheduler::has_tiny_limits) { tiny } else { usual }
+    if installed().is_some_and(Scheduler::has_tiny_limits) {
+        tiny
+    } else {
+        usual
+    }
 }
 
 /// Whether a simulation has switched off the check that rejects late requests between nodes, to show that it detects the resulting bugs.

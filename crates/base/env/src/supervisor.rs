@@ -24,14 +24,18 @@ pub struct Supervisor {
 impl Supervisor {
     /// Records that the node cannot go on.
     pub fn fail(&self, reason: String) {
-        self.failure.send_modify(|first| _ = first.get_or_insert(reason));
+        self.failure
+            .send_modify(|first| _ = first.get_or_insert(reason));
     }
 
     /// Waits for the first failure, and returns its reason.
     pub async fn failed(&self) -> String {
         let mut changes = self.failure.subscribe();
         let failure = changes.wait_for(Option::is_some).await;
-        failure.ok().and_then(|reason| reason.clone()).unwrap_or_default()
+        failure
+            .ok()
+            .and_then(|reason| reason.clone())
+            .unwrap_or_default()
     }
 
     /// Starts a task that the node needs.
@@ -93,7 +97,9 @@ impl Supervisor {
 
     fn record_panic(&self, description: &str, panic: &(dyn Any + Send)) {
         let formatted = panic.downcast_ref::<String>().map(String::as_str);
-        let message = formatted.or(panic.downcast_ref::<&str>().copied()).unwrap_or("no message");
+        let message = formatted
+            .or(panic.downcast_ref::<&str>().copied())
+            .unwrap_or("no message");
         self.fail(format!("{description} has panicked: {message}"));
     }
 }
@@ -106,10 +112,19 @@ mod tests {
     #[tokio::test]
     async fn the_first_panic_is_the_reason() {
         let supervisor = Supervisor::default();
-        supervisor.spawn_thread("commit".to_owned(), || panic!("first")).unwrap().join();
-        supervisor.spawn(async { panic!("second") }).await.unwrap_err();
+        supervisor
+            .spawn_thread("commit".to_owned(), || panic!("first"))
+            .unwrap()
+            .join();
+        supervisor
+            .spawn(async { panic!("second") })
+            .await
+            .unwrap_err();
 
-        assert_eq!(supervisor.failed().await, "the thread commit has panicked: first");
+        assert_eq!(
+            supervisor.failed().await,
+            "the thread commit has panicked: first"
+        );
     }
 
     #[tokio::test]
@@ -125,7 +140,9 @@ mod tests {
         supervisor.assert(true, || "nothing".to_owned());
 
         let own = supervisor.clone();
-        crate::spawn(async move { own.assert(false, || "broken".to_owned()) }).await.unwrap_err();
+        crate::spawn(async move { own.assert(false, || "broken".to_owned()) })
+            .await
+            .unwrap_err();
         assert_eq!(supervisor.failed().await, "broken");
     }
 
@@ -140,6 +157,9 @@ mod tests {
 
         tasks.spawn(async { panic!("broken") });
         let reason = supervisor.failed().await;
-        assert!(reason.contains("supervisor.rs") && reason.ends_with("broken"), "{reason}");
+        assert!(
+            reason.contains("supervisor.rs") && reason.ends_with("broken"),
+            "{reason}"
+        );
     }
 }

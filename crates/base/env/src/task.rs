@@ -2,7 +2,11 @@
 //!
 //! tokio's code for a task is compiled once for each type of future and of result. So these functions box what they hand to tokio, and `clippy.toml` forbids its `JoinSet` and `spawn_blocking`. Only [`spawn`] keeps the type of its result.
 
-#![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "this file wraps them")]
+#![expect(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "this file wraps them"
+)]
 
 use std::any::Any;
 use std::marker::PhantomData;
@@ -25,7 +29,10 @@ pub fn spawn<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) 
 
 /// Runs `work` on a thread that may block. The work starts at once, and goes on if the future is dropped.
 pub fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Blocking<T> {
-    Blocking { work: start_blocking(Box::new(|| Box::new(work()))), result: PhantomData }
+    Blocking {
+        work: start_blocking(Box::new(|| Box::new(work()))),
+        result: PhantomData,
+    }
 }
 
 impl Supervisor {
@@ -47,7 +54,9 @@ impl<T: 'static> Future for Blocking<T> {
     type Output = Result<T, JoinError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        Pin::new(&mut self.work).poll(context).map_ok(downcast_result)
+        Pin::new(&mut self.work)
+            .poll(context)
+            .map_ok(downcast_result)
     }
 }
 
@@ -55,13 +64,17 @@ impl<T: 'static> Future for Blocking<T> {
 // Inlining would compile tokio's code in each crate again.
 #[inline(never)]
 fn start_blocking(work: Box<dyn FnOnce() -> AnyResult + Send>) -> JoinHandle<AnyResult> {
-    let Some(scheduler) = scheduler::installed() else { return tokio::task::spawn_blocking(work) };
+    let Some(scheduler) = scheduler::installed() else {
+        return tokio::task::spawn_blocking(work);
+    };
 
     let (result_sender, result_receiver) = tokio::sync::oneshot::channel();
     let thread = scheduler.spawn(Box::new(|| _ = result_sender.send(work())));
     spawn(async {
         thread.await;
-        result_receiver.await.expect("the blocking work has panicked")
+        result_receiver
+            .await
+            .expect("the blocking work has panicked")
     })
 }
 
@@ -75,7 +88,11 @@ pub struct JoinSet<T> {
 
 impl<T> Default for JoinSet<T> {
     fn default() -> JoinSet<T> {
-        JoinSet { tasks: tokio::task::JoinSet::new(), supervisor: None, result: PhantomData }
+        JoinSet {
+            tasks: tokio::task::JoinSet::new(),
+            supervisor: None,
+            result: PhantomData,
+        }
     }
 }
 
@@ -89,7 +106,10 @@ impl<T: Send + 'static> JoinSet<T> {
     /// An empty set of tasks that the node needs.
     #[must_use]
     pub fn supervised(supervisor: &Supervisor) -> JoinSet<T> {
-        JoinSet { supervisor: Some(supervisor.clone()), ..JoinSet::default() }
+        JoinSet {
+            supervisor: Some(supervisor.clone()),
+            ..JoinSet::default()
+        }
     }
 
     /// Starts a task.
@@ -131,7 +151,12 @@ impl<T: Send + 'static> JoinSet<T> {
 
     /// Waits for all tasks, and returns the results in the order of their ends. It passes on a task's panic.
     pub async fn join_all(self) -> Vec<T> {
-        self.tasks.join_all().await.into_iter().map(downcast_result).collect()
+        self.tasks
+            .join_all()
+            .await
+            .into_iter()
+            .map(downcast_result)
+            .collect()
     }
 
     /// Aborts all tasks, and waits until they have ended.
@@ -156,7 +181,9 @@ fn spawn_into(tasks: &mut tokio::task::JoinSet<AnyResult>, task: Task<AnyResult>
 }
 
 fn downcast_result<T: 'static>(result: AnyResult) -> T {
-    *result.downcast().expect("a result has the type that its task was started with")
+    *result
+        .downcast()
+        .expect("a result has the type that its task was started with")
 }
 
 #[cfg(test)]

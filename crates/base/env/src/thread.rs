@@ -94,7 +94,16 @@ impl Condvar {
 pub fn channel<T>() -> (Sender<T>, Receiver<T>) {
     let (sender, receiver) = mpsc::channel();
     let sent = Arc::new(Notify::new());
-    (Sender { queue: sender, sent: sent.clone() }, Receiver { queue: receiver, sent })
+    (
+        Sender {
+            queue: sender,
+            sent: sent.clone(),
+        },
+        Receiver {
+            queue: receiver,
+            sent,
+        },
+    )
 }
 
 /// The sending end of a [`channel`].
@@ -111,7 +120,10 @@ impl<T> std::fmt::Debug for Sender<T> {
 
 impl<T> Clone for Sender<T> {
     fn clone(&self) -> Sender<T> {
-        Sender { queue: self.queue.clone(), sent: self.sent.clone() }
+        Sender {
+            queue: self.queue.clone(),
+            sent: self.sent.clone(),
+        }
     }
 }
 

@@ -2,7 +2,10 @@
 //!
 //! Reading the clock costs more than counting. So while events follow each other closely, only some are timed,
 //! and each of those stands for the untimed ones before it. The count is always exact.
-#![expect(clippy::disallowed_methods, reason = "env may call the operating system")]
+#![expect(
+    clippy::disallowed_methods,
+    reason = "env may call the operating system"
+)]
 
 use std::sync::LazyLock;
 use std::sync::atomic::AtomicU64;
@@ -99,10 +102,15 @@ impl Timings {
         let weight = sequence.saturating_sub(self.last_timed.fetch_max(sequence, Relaxed));
         let gap_us = began_us.saturating_sub(self.last_timed_us.swap(began_us, Relaxed));
         // The stride is the number of events per sample. It aims at one sample per interval, at the event rate since the last sample. It grows by at most one each time, so that a short burst does not thin out the samples.
-        let stride =
-            (weight * SAMPLE_INTERVAL_US / gap_us.max(1)).min(weight + 1).clamp(1, STRIDE_MAX);
+        let stride = (weight * SAMPLE_INTERVAL_US / gap_us.max(1))
+            .min(weight + 1)
+            .clamp(1, STRIDE_MAX);
         self.next_timed.store(sequence + stride, Relaxed);
-        Stopwatch { timings: self, began_us, weight }
+        Stopwatch {
+            timings: self,
+            began_us,
+            weight,
+        }
     }
 }
 
@@ -111,7 +119,9 @@ impl Drop for Stopwatch<'_> {
         let took_us = now_us().saturating_sub(self.began_us);
         let bucket = BUCKET_BOUNDS_US.partition_point(|bound| *bound < took_us);
         self.timings.buckets[bucket].fetch_add(self.weight, Relaxed);
-        self.timings.sum_us.fetch_add(took_us.saturating_mul(self.weight), Relaxed);
+        self.timings
+            .sum_us
+            .fetch_add(took_us.saturating_mul(self.weight), Relaxed);
     }
 }
 

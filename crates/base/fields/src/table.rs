@@ -62,19 +62,31 @@ impl<'a> Value<'a> {
     /// The number, whatever its width.
     #[must_use]
     pub fn as_integer(self) -> Option<i64> {
-        if let Value::Integer(number, _) = self { Some(number) } else { None }
+        if let Value::Integer(number, _) = self {
+            Some(number)
+        } else {
+            None
+        }
     }
 
     /// The string, if it is UTF-8.
     #[must_use]
     pub fn as_text(self) -> Option<&'a str> {
-        if let Value::Text(text) = self { str::from_utf8(text).ok() } else { None }
+        if let Value::Text(text) = self {
+            str::from_utf8(text).ok()
+        } else {
+            None
+        }
     }
 
     /// The values of an array. Any other value has none.
     #[must_use]
     pub fn items(self) -> Array<'a> {
-        if let Value::Array(array) = self { array } else { Array::default() }
+        if let Value::Array(array) = self {
+            array
+        } else {
+            Array::default()
+        }
     }
 
     /// Converts an AMQP field value to bytes, for a protocol whose headers have no types. Numbers and booleans become text. Returns `None` for an array, a table or void.
@@ -152,7 +164,9 @@ impl<'a> Value<'a> {
             Value::Table(Table(bytes)) => (Reader(bytes), true),
             _ => return Ok(()),
         };
-        let depth = depth.checked_sub(1).ok_or(Malformed("a table is nested more than 32 deep"))?;
+        let depth = depth
+            .checked_sub(1)
+            .ok_or(Malformed("a table is nested more than 32 deep"))?;
 
         while !reader.0.is_empty() {
             if has_names {
@@ -218,7 +232,9 @@ impl PartialEq for Value<'_> {
 impl<'a> Table<'a> {
     /// Checks the entries of a table, without the length before them.
     pub fn parse(bytes: &'a [u8]) -> Result<Table<'a>, Malformed> {
-        Value::Table(Table(bytes)).validate(DEPTH_MAX).map(|()| Table(bytes))
+        Value::Table(Table(bytes))
+            .validate(DEPTH_MAX)
+            .map(|()| Table(bytes))
     }
 
     /// Reads a table with its length.
@@ -235,7 +251,8 @@ impl<'a> Table<'a> {
     /// The first value with this name.
     #[must_use]
     pub fn get(mut self, name: &str) -> Option<Value<'a>> {
-        self.find(|(key, _)| *key == name.as_bytes()).map(|(_, value)| value)
+        self.find(|(key, _)| *key == name.as_bytes())
+            .map(|(_, value)| value)
     }
 
     /// Encodes this AMQP field table in a canonical form, so that tables which mean the same have equal bytes. Entries are sorted by name, only the first of each name stays, and integers get 64 bits.
@@ -303,7 +320,9 @@ impl TableBuilder {
 impl<'a> FromIterator<(&'a [u8], Value<'a>)> for TableBuilder {
     fn from_iter<I: IntoIterator<Item = (&'a [u8], Value<'a>)>>(entries: I) -> TableBuilder {
         let mut table = TableBuilder::default();
-        entries.into_iter().for_each(|(name, value)| _ = table.put(name, value));
+        entries
+            .into_iter()
+            .for_each(|(name, value)| _ = table.put(name, value));
         table
     }
 }

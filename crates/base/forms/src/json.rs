@@ -46,8 +46,9 @@ fn decode_escape(escape: &[u8]) -> Option<(char, usize)> {
         u16::try_from(digits.iter().try_fold(0, push_digit)?).ok()
     };
     // Each `\uXXXX` has six bytes, and a surrogate pair takes two of them.
-    let character =
-        char::decode_utf16([utf16_unit_at(0)?].into_iter().chain(utf16_unit_at(6))).next()?.ok()?;
+    let character = char::decode_utf16([utf16_unit_at(0)?].into_iter().chain(utf16_unit_at(6)))
+        .next()?
+        .ok()?;
     Some((character, 6 * character.len_utf16()))
 }
 
@@ -58,7 +59,10 @@ mod tests {
     #[test]
     fn only_space_between_tokens_goes() {
         let json = "{ \"a b\\\\\" : [1.10, \"\\\" x\"],\n\t\"c\": 25000000000000000001 }";
-        assert_eq!(compact(json), r#"{"a b\\":[1.10,"\" x"],"c":25000000000000000001}"#);
+        assert_eq!(
+            compact(json),
+            r#"{"a b\\":[1.10,"\" x"],"c":25000000000000000001}"#
+        );
     }
 
     #[test]
@@ -71,7 +75,11 @@ mod tests {
             (r"C:\new \ud83d \u+123 \u12", r"C:\new \ud83d \u+123 \u12"),
             ("end\\", "end\\"),
         ] {
-            assert_eq!(unescape(escaped.as_bytes()).unwrap(), plain.as_bytes(), "{escaped}");
+            assert_eq!(
+                unescape(escaped.as_bytes()).unwrap(),
+                plain.as_bytes(),
+                "{escaped}"
+            );
         }
         assert_eq!(unescape(b"plain"), None);
     }

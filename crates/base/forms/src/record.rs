@@ -56,7 +56,9 @@ impl<'de> Visitor<'de> for RecordInput {
         while let Some(name) = fields.next_key::<String>()? {
             match name.as_str() {
                 "headers" => self.headers = fields.next_value()?,
-                _ => self.set_field(&name, fields.next_value()?).map_err(A::Error::custom)?,
+                _ => self
+                    .set_field(&name, fields.next_value()?)
+                    .map_err(A::Error::custom)?,
             }
         }
         Ok(self)
@@ -75,10 +77,16 @@ impl RecordInput {
                 self.has_value_field |= name == "value" || self.value.is_some();
             }
             "partition" => {
-                self.partition = json_to_text(json)?.as_deref().map(parse_partition).transpose()?;
+                self.partition = json_to_text(json)?
+                    .as_deref()
+                    .map(parse_partition)
+                    .transpose()?;
             }
             "timestamp" => {
-                self.timestamp = json_to_text(json)?.as_deref().map(parse_timestamp).transpose()?;
+                self.timestamp = json_to_text(json)?
+                    .as_deref()
+                    .map(parse_timestamp)
+                    .transpose()?;
             }
             "offset" => self.has_offset = true,
             "topic" | "size" | "time" => {}
@@ -99,7 +107,9 @@ fn parse_integer(text: &str) -> Option<i64> {
     let text = text.trim();
     // Below 9e15, an `f64` represents every integer exactly.
     let is_exact = |number: &f64| number.fract() == 0.0 && number.abs() < 9e15;
-    text.parse().ok().or_else(|| Some(text.parse().ok().filter(is_exact)? as i64))
+    text.parse()
+        .ok()
+        .or_else(|| Some(text.parse().ok().filter(is_exact)? as i64))
 }
 
 fn parse_partition(text: &str) -> Result<i32, &'static str> {

@@ -24,8 +24,10 @@ fn escape_controls_except<'a>(text: &'a str, allowed: &[char]) -> Cow<'a, str> {
     };
 
     // Most texts are printable ASCII, which this finds many bytes at a time.
-    let is_printable_ascii =
-        |part: &[u8]| part.iter().fold(true, |all, byte| all & (b' '..=b'~').contains(byte));
+    let is_printable_ascii = |part: &[u8]| {
+        part.iter()
+            .fold(true, |all, byte| all & (b' '..=b'~').contains(byte))
+    };
     if text.as_bytes().chunks(256).all(is_printable_ascii) || !text.contains(needs_escape) {
         return text.into();
     }

@@ -47,8 +47,15 @@ pub fn parse_date(text: &str) -> Option<i64> {
         return None;
     }
     // A zone name in brackets would be ignored, so a text that has one is rejected.
-    let in_utc = || text.parse::<DateTime>().ok().filter(|_| !text.contains('['));
-    let time = text.parse().ok().or_else(|| TimeZone::UTC.to_timestamp(in_utc()?).ok());
+    let in_utc = || {
+        text.parse::<DateTime>()
+            .ok()
+            .filter(|_| !text.contains('['))
+    };
+    let time = text
+        .parse()
+        .ok()
+        .or_else(|| TimeZone::UTC.to_timestamp(in_utc()?).ok());
     time.map(Timestamp::as_millisecond)
 }
 
@@ -58,9 +65,13 @@ pub fn parse_query_time(text: &str) -> Result<i64, String> {
         return check_plausible_ms(ms);
     }
     // A plus sign that is typed into a URL arrives as a space.
-    let with_plus = || text.rsplit_once(' ').map(|(time, offset)| format!("{time}+{offset}"));
+    let with_plus = || {
+        text.rsplit_once(' ')
+            .map(|(time, offset)| format!("{time}+{offset}"))
+    };
     let date = parse_date(text).or_else(|| parse_date(&with_plus()?));
-    date.map(|ms| ms.max(0)).ok_or_else(|| invalid_timestamp_message(text))
+    date.map(|ms| ms.max(0))
+        .ok_or_else(|| invalid_timestamp_message(text))
 }
 
 /// Parses the date of a record. It must name its zone, because a wrong guess would be stored for good.

@@ -98,13 +98,20 @@ impl Log {
         let config = self.config.load();
         let now = Timestamp(self.env.clock.latest_ms());
         let has_max_age = config.timestamp_before_max_ms < i64::MAX.unsigned_abs();
-        let earliest = if has_max_age { Timestamp(self.env.clock.wall_ms()) } else { now };
+        let earliest = if has_max_age {
+            Timestamp(self.env.clock.wall_ms())
+        } else {
+            now
+        };
         let mut prepared = validate::prepare_batches(
             batches,
             origin,
             options,
             &config,
-            validate::ClockBounds { earliest, latest: now },
+            validate::ClockBounds {
+                earliest,
+                latest: now,
+            },
         )?;
         let marker = transaction_marker_in(batches, &prepared);
         let size = checked_block_size(&prepared, origin, &config)?;
@@ -114,7 +121,9 @@ impl Log {
         for batch in &prepared {
             let admission = match marker {
                 Some(marker) => {
-                    writer.producers.check_marker(&batch.header, marker, transaction_version)?
+                    writer
+                        .producers
+                        .check_marker(&batch.header, marker, transaction_version)?
                 }
                 None => writer.producers.check_batch(&batch.header, origin)?,
             };
@@ -144,7 +153,10 @@ impl Log {
 
         let first_offset = self.log_end();
         if let Some(expected_end) = options.expected_end.filter(|end| *end != first_offset) {
-            return Err(AppendError::OutOfOrder { first: expected_end, log_end: first_offset });
+            return Err(AppendError::OutOfOrder {
+                first: expected_end,
+                log_end: first_offset,
+            });
         }
         let mut next_offset = first_offset;
         for batch in &mut prepared {
@@ -153,7 +165,10 @@ impl Log {
         }
         let block = AppendBlock {
             size,
-            buffers: prepared.iter().flat_map(validate::PreparedBatch::buffers).collect(),
+            buffers: prepared
+                .iter()
+                .flat_map(validate::PreparedBatch::buffers)
+                .collect(),
             batches: prepared
                 .iter()
                 .map(|batch| BatchSummary::from_header(&batch.header))
@@ -191,7 +206,9 @@ impl Log {
 
     /// Counts `len` bytes against the free space of the disk. Fails if there is too little: clients may not use the disk's reserve, coordinators may use a part of it, and internal writes are never rejected.
     fn reserve_disk_space(&self, len: usize, origin: AppendOrigin) -> Result<(), AppendError> {
-        let Some(free_space) = &self.free_space else { return Ok(()) };
+        let Some(free_space) = &self.free_space else {
+            return Ok(());
+        };
         let bytes = u64::try_from(len).unwrap_or(u64::MAX);
         match origin {
             AppendOrigin::Client | AppendOrigin::Transaction(_) => {
@@ -242,16 +259,19 @@ impl Log {
         };
         let offsets_rise = self.log_end() <= first_batch.last_offset
             && first_batch.last_offset <= last_batch.last_offset;
-        self.env
-            .supervisor
-            .assert(offsets_rise, || format!("{} would repeat an offset", self.dir().display()));
+        self.env.supervisor.assert(offsets_rise, || {
+            format!("{} would repeat an offset", self.dir().display())
+        });
 
         let end_offset = last_batch.last_offset.next();
         let position = writer.active_segment.end().size;
         self.preallocate(writer, config, position, block.size)?;
         let journal = self.journal_for_append(writer, config);
 
-        writer.active_segment.freshness.record_append(position, &self.env.clock);
+        writer
+            .active_segment
+            .freshness
+            .record_append(position, &self.env.clock);
         self.write_to_segment(writer, position, block)?;
         writer.unsynced.is_active_segment_dirty = true;
         if position == 0 {
@@ -259,7 +279,9 @@ impl Log {
                 Some(first_batch.max_timestamp).filter(|time| is_valid_timestamp(*time));
             writer.opened_ms = self.env.clock.wall_ms();
         }
-        writer.active_segment.publish(&block.batches, config.index_interval_bytes);
+        writer
+            .active_segment
+            .publish(&block.batches, config.index_interval_bytes);
 
         let is_journaled = journal.is_some_and(|JournalHandle { journal, partition }| {
             // The journal rejects what is too large for it. The segment has to be synced then.
@@ -339,7 +361,9 @@ impl Log {
                 Err(truncate_error) => error = LogError::io(&path, "truncate", truncate_error),
             }
         }
-        self.fence_dir_unless_transient::<()>(Err(error.clone())).err().unwrap_or(error)
+        self.fence_dir_unless_transient::<()>(Err(error.clone()))
+            .err()
+            .unwrap_or(error)
     }
 
     /// The write-ahead journal, or `None` if the next append has to bypass it. It has to in three cases: nobody waits for the records of a relaxed topic; records after one that is not in the journal have to be synced together with it; and a log that receives a lot has its segment synced instead.
@@ -348,13 +372,19 @@ impl Log {
             && config.uses_journal
             && writer.unsynced.unjournaled.end_offset <= self.durable_end()
             && !writer.unsynced.unjournaled.is_high_volume;
-        if may_use_journal { self.journal.as_ref() } else { None }
+        if may_use_journal {
+            self.journal.as_ref()
+        } else {
+            None
+        }
     }
 
     /// Whether the active segment has to be rolled before `block` is appended, because of its size, its relative offsets, its index size or its age. An empty segment accepts any block.
     fn should_roll(&self, writer: &LogWriter, config: &LogConfig, block: &AppendBlock<'_>) -> bool {
         let segment_end = writer.active_segment.end();
-        let Some(last_batch) = block.batches.last() else { return false };
+        let Some(last_batch) = block.batches.last() else {
+            return false;
+        };
         if segment_end.size == 0 {
             return false;
         }
@@ -365,7 +395,9 @@ impl Log {
             last_batch.last_offset - writer.active_segment.base_offset > i64::from(i32::MAX);
         is_full
             || overflows_relative_offset
-            || writer.active_segment.index_is_full(config.segment_index_bytes)
+            || writer
+                .active_segment
+                .index_is_full(config.segment_index_bytes)
             || self.exceeds_segment_ms(writer, config, max_timestamp)
     }
 
@@ -420,7 +452,10 @@ impl Log {
 
         let unsynced = &mut writer.unsynced;
         if std::mem::take(&mut unsynced.is_active_segment_dirty) {
-            match self.handle_budget.try_keep_open(sealed_file, &*self.env.disk) {
+            match self
+                .handle_budget
+                .try_keep_open(sealed_file, &*self.env.disk)
+            {
                 Some(unsynced_file) => unsynced.files.push(unsynced_file),
                 // Too many files are open. The next sync covers the closed file by syncing the whole file system.
                 None => unsynced.has_closed_files = true,
@@ -431,11 +466,18 @@ impl Log {
         let index = sealed.seal();
         if let Some(aborted) = sealed.txn_index.complete_list() {
             sealed.txn_index.set_in_file(&aborted);
-            unsynced.pending_files.push(PendingFile::TxnIndex(sealed.clone(), aborted));
+            unsynced
+                .pending_files
+                .push(PendingFile::TxnIndex(sealed.clone(), aborted));
         }
 
-        unsynced.pending_files.push(PendingFile::Indexes(sealed, index));
-        unsynced.pending_files.push(PendingFile::Snapshot(base_offset, writer.producers.encode()));
+        unsynced
+            .pending_files
+            .push(PendingFile::Indexes(sealed, index));
+        unsynced.pending_files.push(PendingFile::Snapshot(
+            base_offset,
+            writer.producers.encode(),
+        ));
         unsynced.has_new_names = true;
         writer.opened_ms = self.env.clock.wall_ms();
 
@@ -462,10 +504,12 @@ impl Log {
 
         let extra_bytes =
             step.min(u64::from(segment_bytes_max(config)).saturating_sub(end_position));
-        let allocated =
-            writer.file.allocate(u64::from(position), u64::from(size) + extra_bytes).map_err(
-                |error| LogError::from_write(&writer.active_segment.path(), "allocate", error),
-            );
+        let allocated = writer
+            .file
+            .allocate(u64::from(position), u64::from(size) + extra_bytes)
+            .map_err(|error| {
+                LogError::from_write(&writer.active_segment.path(), "allocate", error)
+            });
         if allocated.as_ref().is_err_and(LogError::is_full) {
             // Preallocation is optional, and there may still be space for the batches themselves.
             return Ok(());
@@ -507,7 +551,9 @@ fn reported_append_time(config: &LogConfig, now: Timestamp) -> Option<Timestamp>
 
 /// The transaction marker in `bytes`, if the first batch is a control batch. A marker is always appended on its own.
 fn transaction_marker_in(bytes: &[u8], prepared: &PreparedBatches<'_>) -> Option<EndTxnMarker> {
-    prepared.first().filter(|batch| batch.header.attributes.is_control())?;
+    prepared
+        .first()
+        .filter(|batch| batch.header.attributes.is_control())?;
     let batch = Batch::parse(bytes).ok()?;
     parse_end_txn_marker(&batch)
 }

@@ -103,7 +103,11 @@ pub(crate) struct CatalogueEntry {
 impl CatalogueEntry {
     /// Copies the leader epochs from `old_entry`, the entry of this log before a truncation. Leaves out the epochs that start at or after the new end. An empty log gets none.
     pub fn inherit_epochs(&mut self, old_entry: &CatalogueEntry) {
-        let CheckpointOffsets { log_start, durable_end: end, .. } = self.offsets;
+        let CheckpointOffsets {
+            log_start,
+            durable_end: end,
+            ..
+        } = self.offsets;
         let survives = |(_, start): &(LeaderEpoch, Offset)| *start < end && log_start < end;
         let surviving = |epochs: &StoredEpochs| -> StoredEpochs {
             epochs.iter().copied().take_while(survives).collect()
@@ -138,7 +142,10 @@ impl Catalogue {
         &mut self,
         (topic_id, partition): TopicIdPartition,
     ) -> Option<&mut CatalogueEntry> {
-        self.topics.get_mut(&topic_id)?.partitions.get_mut(&partition)
+        self.topics
+            .get_mut(&topic_id)?
+            .partitions
+            .get_mut(&partition)
     }
 
     /// The entry of a partition. Creates it if it is missing.
@@ -147,10 +154,10 @@ impl Catalogue {
         (topic_id, partition): TopicIdPartition,
         topic: &str,
     ) -> &mut CatalogueEntry {
-        let topic_entry = self
-            .topics
-            .entry(topic_id)
-            .or_insert_with(|| TopicEntry { name: topic.to_owned(), partitions: BTreeMap::new() });
+        let topic_entry = self.topics.entry(topic_id).or_insert_with(|| TopicEntry {
+            name: topic.to_owned(),
+            partitions: BTreeMap::new(),
+        });
         topic_entry.partitions.entry(partition).or_default()
     }
 
@@ -185,12 +192,24 @@ impl Catalogue {
             bytes.extend(self.offsets_replay_start.to_be_bytes());
         }
 
-        bytes.extend(u32::try_from(self.topics.len()).unwrap_or(u32::MAX).to_be_bytes());
+        bytes.extend(
+            u32::try_from(self.topics.len())
+                .unwrap_or(u32::MAX)
+                .to_be_bytes(),
+        );
         for (topic_id, topic) in &self.topics {
             bytes.extend(topic_id.as_bytes());
-            bytes.extend(u16::try_from(topic.name.len()).unwrap_or(u16::MAX).to_be_bytes());
+            bytes.extend(
+                u16::try_from(topic.name.len())
+                    .unwrap_or(u16::MAX)
+                    .to_be_bytes(),
+            );
             bytes.extend(topic.name.as_bytes());
-            bytes.extend(u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX).to_be_bytes());
+            bytes.extend(
+                u32::try_from(topic.partitions.len())
+                    .unwrap_or(u32::MAX)
+                    .to_be_bytes(),
+            );
             for (partition, entry) in &topic.partitions {
                 encode_entry(&mut bytes, *partition, entry);
             }
@@ -216,7 +235,11 @@ impl Catalogue {
         }
 
         let mut catalogue = Catalogue::default();
-        let version = if magic == Some(MAGIC_V2) { FormatVersion::V2 } else { FormatVersion::V1 };
+        let version = if magic == Some(MAGIC_V2) {
+            FormatVersion::V2
+        } else {
+            FormatVersion::V1
+        };
         decode_body(&mut cursor, &mut catalogue, version)
             .filter(|()| cursor.0.is_empty())
             .ok_or("its length is wrong")?;
@@ -226,15 +249,36 @@ impl Catalogue {
 
 /// Appends a partition's catalogue entry to `bytes`: flags, checkpoint offsets, and the optional parts that the flags announce.
 fn encode_entry(bytes: &mut Vec<u8>, partition: i32, entry: &CatalogueEntry) {
-    let CheckpointOffsets { log_start, recovery_point, durable_end } = entry.offsets;
+    let CheckpointOffsets {
+        log_start,
+        recovery_point,
+        durable_end,
+    } = entry.offsets;
     bytes.extend(partition.to_be_bytes());
-    let clean_close_flag = if entry.clean_close.is_some() { FLAG_CLEAN_CLOSE } else { 0 };
-    let index_flag = if entry.index_checksum.is_some() { FLAG_INDEX_CHECKSUM } else { 0 };
-    let epochs_flag = if entry.epochs.is_some() { FLAG_EPOCHS } else { 0 };
-    let has_open_transaction =
-        entry.clean_close.is_some_and(|clean_close| clean_close.has_open_transaction);
+    let clean_close_flag = if entry.clean_close.is_some() {
+        FLAG_CLEAN_CLOSE
+    } else {
+        0
+    };
+    let index_flag = if entry.index_checksum.is_some() {
+        FLAG_INDEX_CHECKSUM
+    } else {
+        0
+    };
+    let epochs_flag = if entry.epochs.is_some() {
+        FLAG_EPOCHS
+    } else {
+        0
+    };
+    let has_open_transaction = entry
+        .clean_close
+        .is_some_and(|clean_close| clean_close.has_open_transaction);
     let damaged_flag = if entry.is_damaged { FLAG_DAMAGED } else { 0 };
-    let transaction_flag = if has_open_transaction { FLAG_OPEN_TRANSACTION } else { 0 };
+    let transaction_flag = if has_open_transaction {
+        FLAG_OPEN_TRANSACTION
+    } else {
+        0
+    };
     bytes.push(clean_close_flag | index_flag | epochs_flag | damaged_flag | transaction_flag);
 
     // Recovery trusts the list of epochs up to the stored recovery point, so that must not be beyond what the list covers.
@@ -254,7 +298,12 @@ fn encode_entry(bytes: &mut Vec<u8>, partition: i32, entry: &CatalogueEntry) {
         bytes.extend(last_base_offset.0.to_be_bytes());
         bytes.extend(last_segment_size.to_be_bytes());
         bytes.extend(total_bytes.to_be_bytes());
-        bytes.extend(retention_timestamp.unwrap_or(Timestamp::NONE).0.to_be_bytes());
+        bytes.extend(
+            retention_timestamp
+                .unwrap_or(Timestamp::NONE)
+                .0
+                .to_be_bytes(),
+        );
     }
 
     if let Some(checksum) = entry.index_checksum {
@@ -262,7 +311,11 @@ fn encode_entry(bytes: &mut Vec<u8>, partition: i32, entry: &CatalogueEntry) {
     }
 
     if let Some(epochs) = &entry.epochs {
-        bytes.extend(u32::try_from(epochs.len()).unwrap_or(u32::MAX).to_be_bytes());
+        bytes.extend(
+            u32::try_from(epochs.len())
+                .unwrap_or(u32::MAX)
+                .to_be_bytes(),
+        );
         for (epoch, start_offset) in &**epochs {
             bytes.extend(epoch.0.to_be_bytes());
             bytes.extend(start_offset.0.to_be_bytes());
@@ -293,13 +346,17 @@ fn decode_body(
     catalogue.offsets_replay_start = match version {
         FormatVersion::V1 => catalogue.journal_start,
         // Version 2 is written only if the two differ.
-        FormatVersion::V2 => cursor.u64().filter(|sequence| *sequence > catalogue.journal_start)?,
+        FormatVersion::V2 => cursor
+            .u64()
+            .filter(|sequence| *sequence > catalogue.journal_start)?,
     };
 
     for _ in 0..cursor.u32()? {
         let topic_id = Uuid::from_bytes(cursor.array()?);
-        let mut topic =
-            TopicEntry { name: decode_topic_name(cursor)?, partitions: BTreeMap::new() };
+        let mut topic = TopicEntry {
+            name: decode_topic_name(cursor)?,
+            partitions: BTreeMap::new(),
+        };
         for _ in 0..cursor.u32()? {
             let partition = cursor.i32()?;
             topic.partitions.insert(partition, decode_entry(cursor)?);
@@ -327,9 +384,21 @@ fn decode_entry(cursor: &mut Cursor<'_>) -> Option<CatalogueEntry> {
         })
     };
 
-    let index_checksum = if flags & FLAG_INDEX_CHECKSUM == 0 { None } else { Some(cursor.u32()?) };
-    let epochs = if flags & FLAG_EPOCHS == 0 { None } else { Some(decode_epochs(cursor)?) };
-    let offsets = CheckpointOffsets { log_start, recovery_point, durable_end };
+    let index_checksum = if flags & FLAG_INDEX_CHECKSUM == 0 {
+        None
+    } else {
+        Some(cursor.u32()?)
+    };
+    let epochs = if flags & FLAG_EPOCHS == 0 {
+        None
+    } else {
+        Some(decode_epochs(cursor)?)
+    };
+    let offsets = CheckpointOffsets {
+        log_start,
+        recovery_point,
+        durable_end,
+    };
     let is_damaged = flags & FLAG_DAMAGED != 0;
     Some(CatalogueEntry {
         offsets,
@@ -353,7 +422,11 @@ fn decode_epochs(cursor: &mut Cursor<'_>) -> Option<StoredEpochs> {
 
 impl fmt::Display for CatalogueEntry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let CheckpointOffsets { log_start, recovery_point, durable_end } = self.offsets;
+        let CheckpointOffsets {
+            log_start,
+            recovery_point,
+            durable_end,
+        } = self.offsets;
         write!(
             f,
             "logStart: {log_start} recoveryPoint: {recovery_point} durableEnd: {durable_end}"
@@ -371,13 +444,24 @@ impl fmt::Display for CatalogueEntry {
                     f,
                     " at rest, segment: {last_base_offset} size: {last_segment_size} of {total_bytes}"
                 )?;
-                f.write_str(if *has_open_transaction { " open transaction" } else { "" })
+                f.write_str(if *has_open_transaction {
+                    " open transaction"
+                } else {
+                    ""
+                })
             }
         }?;
-        for (index, (epoch, start)) in
-            self.epochs.iter().flat_map(|epochs| epochs.iter()).enumerate()
+        for (index, (epoch, start)) in self
+            .epochs
+            .iter()
+            .flat_map(|epochs| epochs.iter())
+            .enumerate()
         {
-            write!(f, "{} {epoch}@{start}", if index == 0 { " epochs:" } else { "" })?;
+            write!(
+                f,
+                "{} {epoch}@{start}",
+                if index == 0 { " epochs:" } else { "" }
+            )?;
         }
         Ok(())
     }
@@ -387,7 +471,10 @@ impl fmt::Display for CatalogueEntry {
 pub(crate) fn describe(catalogue: &Catalogue) -> impl Iterator<Item = String> {
     let heading = format!("journal: from entry {} on", catalogue.journal_start);
     let partition_lines = catalogue.iter().map(|((id, partition), topic, entry)| {
-        format!("topic: {topic} partition: {partition} topicId: {} {entry}", names::format_id(id))
+        format!(
+            "topic: {topic} partition: {partition} topicId: {} {entry}",
+            names::format_id(id)
+        )
     });
     std::iter::once(heading).chain(partition_lines)
 }
@@ -402,7 +489,9 @@ mod tests {
         index: Option<u32>,
         epochs: &[(i32, i64)],
     ) -> CatalogueEntry {
-        let epochs = epochs.iter().map(|(epoch, start)| (LeaderEpoch(*epoch), Offset(*start)));
+        let epochs = epochs
+            .iter()
+            .map(|(epoch, start)| (LeaderEpoch(*epoch), Offset(*start)));
         let epochs_to = marks.recovery_point;
         CatalogueEntry {
             offsets: marks,
@@ -420,8 +509,11 @@ mod tests {
             recovery_point: Offset(recovery_point),
             durable_end: Offset(durable_end),
         };
-        let mut catalogue =
-            Catalogue { journal_start: 77, offsets_replay_start: 77, ..Catalogue::default() };
+        let mut catalogue = Catalogue {
+            journal_start: 77,
+            offsets_replay_start: 77,
+            ..Catalogue::default()
+        };
         let a = Uuid::from_u128(1);
         let b = Uuid::from_u128(2);
         *catalogue.entry((a, 0), "größe") =
@@ -435,8 +527,10 @@ mod tests {
             has_open_transaction: false,
         };
 
-        *catalogue.entry((a, 7), "größe") =
-            CatalogueEntry { epochs: None, ..listed(marks(0, 4, 4), Some(rest), None, &[]) };
+        *catalogue.entry((a, 7), "größe") = CatalogueEntry {
+            epochs: None,
+            ..listed(marks(0, 4, 4), Some(rest), None, &[])
+        };
         let rest = CleanClose {
             retention_timestamp: Some(Timestamp(12)),
             has_open_transaction: true,
@@ -450,9 +544,15 @@ mod tests {
     fn the_file_round_trips_and_any_damage_is_detected() {
         let file = sample().encode();
         assert_eq!(Catalogue::decode(&file), Ok(sample()));
-        assert_eq!(Catalogue::decode(&Catalogue::default().encode()), Ok(Catalogue::default()));
+        assert_eq!(
+            Catalogue::decode(&Catalogue::default().encode()),
+            Ok(Catalogue::default())
+        );
 
-        let behind = Catalogue { offsets_replay_start: 79, ..sample() };
+        let behind = Catalogue {
+            offsets_replay_start: 79,
+            ..sample()
+        };
         assert_eq!(Catalogue::decode(&behind.encode()), Ok(behind));
         for bit in 0..file.len() * 8 {
             let mut flipped = file.clone();
@@ -471,7 +571,10 @@ mod tests {
         for epochs in [[(3, 1), (3, 2)], [(3, 1), (4, 1)], [(3, 1), (2, 2)]] {
             let entry = catalogue.entry((Uuid::from_u128(1), 0), "größe");
             *entry = listed(entry.offsets, None, None, &epochs);
-            assert!(Catalogue::decode(&catalogue.encode()).is_err(), "{epochs:?}");
+            assert!(
+                Catalogue::decode(&catalogue.encode()).is_err(),
+                "{epochs:?}"
+            );
         }
     }
 

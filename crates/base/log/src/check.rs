@@ -77,7 +77,10 @@ impl Log {
         let bytes =
             read_result.map_err(|error| view.segment.to_log_error(error.into(), start_offset))?;
 
-        let mut verified = VerifiedPrefix { len: 0, next_offset: start_offset };
+        let mut verified = VerifiedPrefix {
+            len: 0,
+            next_offset: start_offset,
+        };
         match self.verify_batches(view, first_batch.position, &bytes, &mut verified) {
             Ok(()) => {}
             Err(damage @ LogError::Damaged { .. }) if verified.len > 0 => {
@@ -108,7 +111,9 @@ impl Log {
             let expected_offset = verified.next_offset;
             let to_error = |error| view.segment.to_log_error(error, expected_offset);
             let batch = batch.map_err(|error| to_error(damage_at(position, &error)))?;
-            batch.check_crc().map_err(|error| to_error(damage_at(position, &error)))?;
+            batch
+                .check_crc()
+                .map_err(|error| to_error(damage_at(position, &error)))?;
 
             let batch_end = verified.len + batch.bytes.len();
             let header = &batch.header;
@@ -116,7 +121,10 @@ impl Log {
                 // Compaction leaves gaps, but the checksum does not cover the base offset. So the batch must at least fit between its neighbours.
                 check_offset_order(position, expected_offset, header.base_offset)
                     .map_err(to_error)?;
-                match bytes.get(batch_end..).and_then(|rest| BatchHeader::parse(rest).ok()) {
+                match bytes
+                    .get(batch_end..)
+                    .and_then(|rest| BatchHeader::parse(rest).ok())
+                {
                     Some(next_header) => {
                         view.check_no_overlap(position, header, Some(&next_header))
                     }
@@ -130,7 +138,10 @@ impl Log {
             }
 
             self.check_leader_epoch(view, position, header)?;
-            *verified = VerifiedPrefix { len: batch_end, next_offset: header.next_offset() };
+            *verified = VerifiedPrefix {
+                len: batch_end,
+                next_offset: header.next_offset(),
+            };
         }
         Ok(())
     }
@@ -146,7 +157,9 @@ impl Log {
             self.epoch_for_offset(header.base_offset)
                 .filter(|cached_epoch| *cached_epoch != header.leader_epoch)
         };
-        let Some(cached_epoch) = conflicting_epoch(header) else { return Ok(()) };
+        let Some(cached_epoch) = conflicting_epoch(header) else {
+            return Ok(());
+        };
         let contradicts = |neighbour: Option<BatchHeader>| {
             neighbour.is_some_and(|neighbour| conflicting_epoch(&neighbour).is_some())
         };
@@ -156,8 +169,13 @@ impl Log {
             return Ok(());
         }
 
-        let what = format!("the leader epoch is {}, expected {cached_epoch}", header.leader_epoch);
-        Err(view.segment.to_log_error(WalkError::Damaged { position, what }, header.base_offset))
+        let what = format!(
+            "the leader epoch is {}, expected {cached_epoch}",
+            header.leader_epoch
+        );
+        Err(view
+            .segment
+            .to_log_error(WalkError::Damaged { position, what }, header.base_offset))
     }
 
     /// The header of the batch before the one at `position`, which has `header`. `None` if that batch is the first of its segment.
@@ -167,15 +185,22 @@ impl Log {
         position: u32,
         header: &BatchHeader,
     ) -> Result<Option<BatchHeader>, LogError> {
-        let SegmentView { segment, file, wait, .. } = view;
+        let SegmentView {
+            segment,
+            file,
+            wait,
+            ..
+        } = view;
         let previous_relative_offset =
             to_relative_offset(segment.base_offset, header.base_offset).saturating_sub(1);
-        let hint =
-            self.with_index(segment, wait, |index| index.floor_entry(previous_relative_offset))?;
+        let hint = self.with_index(segment, wait, |index| {
+            index.floor_entry(previous_relative_offset)
+        })?;
         let mut walk = segment.headers_hinted(file, hint, 0, position);
         let mut previous_header = None;
-        while let Some((_, visited_header)) =
-            walk.next().map_err(|error| segment.to_log_error(error, header.base_offset))?
+        while let Some((_, visited_header)) = walk
+            .next()
+            .map_err(|error| segment.to_log_error(error, header.base_offset))?
         {
             previous_header = Some(visited_header);
         }
@@ -191,7 +216,12 @@ impl Log {
 impl SegmentView<'_> {
     /// Checks the base offset of `batch`, which a search for the offset `from` has found. The checksum does not cover that field, so a gap before the batch is either the work of compaction, or damage in a header on one side of the gap.
     pub fn check_first_batch(self, batch: &LocatedBatch, from: Offset) -> Result<(), LogError> {
-        let LocatedBatch { position, header, previous_position, previous_end } = batch;
+        let LocatedBatch {
+            position,
+            header,
+            previous_position,
+            previous_end,
+        } = batch;
         if header.base_offset == *previous_end {
             return Ok(());
         }
@@ -200,11 +230,18 @@ impl SegmentView<'_> {
         check_offset_order(*position, *previous_end, header.base_offset).map_err(to_error)?;
         if let Some(previous) = previous_position.filter(|_| header.base_offset > from) {
             // The reader is about to skip offsets because of the previous batch's header, so that batch must pass its checksum.
-            let mut walk = self.segment.batches(self.file, previous, *position).with_read_size(0);
+            let mut walk = self
+                .segment
+                .batches(self.file, previous, *position)
+                .with_read_size(0);
             walk.next().map_err(to_error)?;
         }
-        self.check_no_overlap(*position, header, self.header_after(*position, header)?.as_ref())
-            .map_err(to_error)
+        self.check_no_overlap(
+            *position,
+            header,
+            self.header_after(*position, header)?.as_ref(),
+        )
+        .map_err(to_error)
     }
 
     /// Fails if the offsets of the batch with `header` reach into the next batch, or beyond the end of the segment.
@@ -227,8 +264,11 @@ impl SegmentView<'_> {
         header: &BatchHeader,
     ) -> Result<Option<BatchHeader>, LogError> {
         let size = u32::try_from(header.size_in_bytes()).unwrap_or(u32::MAX);
-        let mut walk =
-            self.segment.headers(self.file, position.saturating_add(size), self.segment_end.size);
+        let mut walk = self.segment.headers(
+            self.file,
+            position.saturating_add(size),
+            self.segment_end.size,
+        );
         match walk.next() {
             Ok(next_header) => Ok(next_header.map(|(_, next_header)| next_header)),
             Err(WalkError::Damaged { .. }) => Ok(None),

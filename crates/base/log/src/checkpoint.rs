@@ -34,7 +34,12 @@ pub(crate) fn encode<'a>(entries: impl Iterator<Item = (&'a TopicPartition, Offs
 pub(crate) fn encode_with_checksum(entries: &BTreeMap<TopicPartition, Offset>) -> String {
     let key = (CHECKSUM_TOPIC.to_owned(), 0);
     let checksum = checksum(entries);
-    encode(entries.iter().map(|(key, offset)| (key, *offset)).chain([(&key, checksum)]))
+    encode(
+        entries
+            .iter()
+            .map(|(key, offset)| (key, *offset))
+            .chain([(&key, checksum)]),
+    )
 }
 
 /// Removes the checksum line from the decoded entries. Returns whether it matches the remaining entries, or `None` if there is no such
@@ -56,13 +61,20 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<BTreeMap<TopicPartition, Offset>, u
         return Err(1);
     }
 
-    let count: usize = lines.next().and_then(|line| line.parse().ok()).ok_or(2_usize)?;
+    let count: usize = lines
+        .next()
+        .and_then(|line| line.parse().ok())
+        .ok_or(2_usize)?;
     let mut entries = BTreeMap::new();
     for (line_number, line) in (3_usize..).zip(lines) {
         let (key, offset) = parse_line(line).ok_or(line_number)?;
         entries.insert(key, offset);
     }
-    if entries.len() == count { Ok(entries) } else { Err(2) }
+    if entries.len() == count {
+        Ok(entries)
+    } else {
+        Err(2)
+    }
 }
 
 fn parse_line(line: &str) -> Option<(TopicPartition, Offset)> {
@@ -70,7 +82,10 @@ fn parse_line(line: &str) -> Option<(TopicPartition, Offset)> {
     let topic = words.next()?.to_owned();
     let partition = words.next()?.parse().ok()?;
     let offset = Offset(words.next()?.parse().ok()?);
-    words.next().is_none().then_some(((topic, partition), offset))
+    words
+        .next()
+        .is_none()
+        .then_some(((topic, partition), offset))
 }
 
 #[cfg(test)]
@@ -79,14 +94,20 @@ mod tests {
 
     #[test]
     fn files_round_trip_and_damaged_ones_are_refused() {
-        let entries =
-            BTreeMap::from([(("a".to_owned(), 0), Offset(5)), (("b-c".to_owned(), 12), Offset(0))]);
+        let entries = BTreeMap::from([
+            (("a".to_owned(), 0), Offset(5)),
+            (("b-c".to_owned(), 12), Offset(0)),
+        ]);
         let text = encode(entries.iter().map(|(key, offset)| (key, *offset)));
         assert_eq!(text, "0\n2\na 0 5\nb-c 12 0\n");
         assert_eq!(decode(text.as_bytes()), Ok(entries));
-        for (bad, line) in
-            [("", 1), ("1\n0\n", 1), ("0\nx\n", 2), ("0\n1\n", 2), ("0\n1\na 0\n", 3)]
-        {
+        for (bad, line) in [
+            ("", 1),
+            ("1\n0\n", 1),
+            ("0\nx\n", 2),
+            ("0\n1\n", 2),
+            ("0\n1\na 0\n", 3),
+        ] {
             assert_eq!(decode(bad.as_bytes()), Err(line), "{bad:?}");
         }
     }

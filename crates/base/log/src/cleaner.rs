@@ -75,9 +75,11 @@ impl CleanerCandidate {
         throttle: &dyn IoThrottle,
     ) -> Result<Option<CompactionStats>, CompactionError> {
         if trigger == CompactionTrigger::QuietLog {
-            self.log.roll_if_cleanable(&self.log.cleanable_range(self.high_watermark)?)?;
+            self.log
+                .roll_if_cleanable(&self.log.cleanable_range(self.high_watermark)?)?;
         }
-        self.log.compact_with_trigger(trigger, self.high_watermark, config, throttle)
+        self.log
+            .compact_with_trigger(trigger, self.high_watermark, config, throttle)
     }
 }
 
@@ -148,7 +150,10 @@ impl Cleaner {
             }
             cleaned_ends
         });
-        let state = CleanerState { cleaned_ends, ..CleanerState::default() };
+        let state = CleanerState {
+            cleaned_ends,
+            ..CleanerState::default()
+        };
         Cleaner {
             env: env.clone(),
             checkpoint_path: path,
@@ -164,22 +169,31 @@ impl Cleaner {
         config: &CompactionConfig,
         throttle: &dyn IoThrottle,
     ) -> CleanerOutcome {
-        let Some(DueLog { key, candidate, trigger, .. }) = self.choose_dirtiest_log(candidates)
+        let Some(DueLog {
+            key,
+            candidate,
+            trigger,
+            ..
+        }) = self.choose_dirtiest_log(candidates)
         else {
             return CleanerOutcome::NothingDue;
         };
         let result = candidate.compact(trigger, config, throttle);
-        let is_damage_quarantined =
-            result.as_ref().is_err_and(|error| quarantine_damage(&candidate.log, error, throttle));
+        let is_damage_quarantined = result
+            .as_ref()
+            .is_err_and(|error| quarantine_damage(&candidate.log, error, throttle));
         // A topic that was deleted meanwhile must leave nothing behind. A fenced log directory has
         // already been reported.
         let is_log_open = candidate.log.ensure_writable().is_ok();
         let mut state = self.state.lock();
         state.in_progress.remove(&key);
         if let Some(quiet_schedule) = state.quiet_schedules.get_mut(&key) {
-            let reached_log_end =
-                candidate.log.cleaned_end().unwrap_or_default().max(candidate.log.log_start())
-                    >= candidate.log.log_end();
+            let reached_log_end = candidate
+                .log
+                .cleaned_end()
+                .unwrap_or_default()
+                .max(candidate.log.log_start())
+                >= candidate.log.log_end();
             let now = self.env.clock.monotonic();
             if trigger == CompactionTrigger::QuietLog && result.is_ok() && reached_log_end {
                 quiet_schedule.record_quiet_run(now);
@@ -191,7 +205,11 @@ impl Cleaner {
         match result {
             Ok(stats) => {
                 state.failures.clear(&key);
-                let cleaned_end = if is_log_open { candidate.log.cleaned_end() } else { None };
+                let cleaned_end = if is_log_open {
+                    candidate.log.cleaned_end()
+                } else {
+                    None
+                };
                 if candidate.log.has_skipped_damage() {
                     // After its next opening, all of the log counts as dirty.
                     state.cleaned_ends.remove(&key);
@@ -206,7 +224,9 @@ impl Cleaner {
             }
             Err(error) => {
                 if is_log_open && is_persistent_failure(&error) && !is_damage_quarantined {
-                    state.failures.record(key, &candidate.log, &error, self.env.clock.monotonic());
+                    state
+                        .failures
+                        .record(key, &candidate.log, &error, self.env.clock.monotonic());
                 }
                 CleanerOutcome::Failed(candidate, error)
             }
@@ -234,7 +254,11 @@ impl Cleaner {
     /// Forgets how far a partition was compacted. For a partition whose last records are replaced by others, which are not compacted
     /// yet.
     pub fn forget_partition(&self, topic: &str, partition: i32) {
-        let cleaned_end = self.state.lock().cleaned_ends.remove(&(topic.to_owned(), partition));
+        let cleaned_end = self
+            .state
+            .lock()
+            .cleaned_ends
+            .remove(&(topic.to_owned(), partition));
         if cleaned_end.is_some() {
             self.save_checkpoint();
         }
@@ -255,7 +279,10 @@ impl Cleaner {
                 Err(LogError::Closed | LogError::Fenced { .. } | LogError::Full { .. }) => continue,
                 Err(error) => {
                     let now = self.env.clock.monotonic();
-                    self.state.lock().failures.record(key, &candidate.log, &error.into(), now);
+                    self.state
+                        .lock()
+                        .failures
+                        .record(key, &candidate.log, &error.into(), now);
                     continue;
                 }
             };
@@ -272,8 +299,16 @@ impl Cleaner {
                 continue;
             };
             let dirty_ratio = cleanable.dirty_ratio();
-            if dirtiest.as_ref().is_none_or(|other| dirty_ratio > other.dirty_ratio) {
-                dirtiest = Some(DueLog { key, candidate, trigger, dirty_ratio });
+            if dirtiest
+                .as_ref()
+                .is_none_or(|other| dirty_ratio > other.dirty_ratio)
+            {
+                dirtiest = Some(DueLog {
+                    key,
+                    candidate,
+                    trigger,
+                    dirty_ratio,
+                });
             }
         }
         // Another thread may have chosen it meanwhile.
@@ -303,8 +338,10 @@ impl Cleaner {
 
         // If the checkpoint has no entry for the log, its cleaned end stays unknown, because the file may have been lost.
         if log.cleaned_end().is_none()
-            && let Some(cleaned_end) =
-                state.cleaned_ends.get(key).filter(|cleaned_end| **cleaned_end <= log.log_end())
+            && let Some(cleaned_end) = state
+                .cleaned_ends
+                .get(key)
+                .filter(|cleaned_end| **cleaned_end <= log.log_end())
         {
             log.set_cleaned_end(*cleaned_end);
         }
@@ -330,9 +367,9 @@ impl Cleaner {
 /// If damaged records stopped a compaction, verifies their whole segment and quarantines what is damaged. Returns whether that quarantined a new range, so that the next run skips the segment. Returns false for any other error.
 fn quarantine_damage(log: &Log, error: &CompactionError, throttle: &dyn IoThrottle) -> bool {
     match error {
-        CompactionError::Storage(LogError::Damaged { path, .. }) => {
-            log.scrub_file(path, throttle).is_ok_and(|report| report.new_damaged_ranges > 0)
-        }
+        CompactionError::Storage(LogError::Damaged { path, .. }) => log
+            .scrub_file(path, throttle)
+            .is_ok_and(|report| report.new_damaged_ranges > 0),
         CompactionError::Storage(_)
         | CompactionError::Stopped
         | CompactionError::SegmentsChanged => false,

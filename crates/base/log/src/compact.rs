@@ -64,7 +64,10 @@ pub struct CompactionConfig {
 
 impl Default for CompactionConfig {
     fn default() -> CompactionConfig {
-        CompactionConfig { map_bytes_max: 128 << 20, load_factor: 0.9 }
+        CompactionConfig {
+            map_bytes_max: 128 << 20,
+            load_factor: 0.9,
+        }
     }
 }
 
@@ -100,7 +103,10 @@ pub struct CompactionStats {
 impl CompactionStats {
     /// Counts a group of segments, and the one that replaces it.
     fn add_group(&mut self, group: &[Arc<Segment>], cleaned: &rewrite::CleanedSegment) {
-        self.bytes_before += group.iter().map(|old| u64::from(old.end().size)).sum::<u64>();
+        self.bytes_before += group
+            .iter()
+            .map(|old| u64::from(old.end().size))
+            .sum::<u64>();
         self.bytes_after += u64::from(cleaned.segment_end.size);
         self.segments_before += group.len();
         self.segments_after += 1;
@@ -122,7 +128,9 @@ impl Log {
 
     /// Makes compaction retain tombstones and transaction markers from `offset` on, even past their delete horizon, because another replica may still need them. The batch headers next to a change of the leader epoch stay too. Also applies to a compaction that is in progress.
     pub fn retain_tombstones_from(&self, offset: Offset) {
-        self.compaction.tombstones_retained_from.store(offset.0, Ordering::Release);
+        self.compaction
+            .tombstones_retained_from
+            .store(offset.0, Ordering::Release);
     }
 
     /// Whether a compaction has skipped a damaged segment. If so, the next run begins at the log start once no segment is damaged.
@@ -132,7 +140,11 @@ impl Log {
 
     /// Tombstones below this offset may expire.
     pub(crate) fn expirable_end(&self) -> Offset {
-        self.log_end().min(Offset(self.compaction.tombstones_retained_from.load(Ordering::Acquire)))
+        self.log_end().min(Offset(
+            self.compaction
+                .tombstones_retained_from
+                .load(Ordering::Acquire),
+        ))
     }
 
     /// Compacts the log below the offset `limit`, as far as the keys fit into the key map. Returns `None` if there is nothing to do.
@@ -194,16 +206,22 @@ impl Log {
         else {
             return Ok(None);
         };
-        let scanned =
-            self.scan_transactions(segments, later_segments, limit).map_err(CompactionError::from);
-        let TransactionScan { aborted, decided_end } =
-            scanned.map_err(|error| self.explain_by_segment_change(&all_segments, error))?;
+        let scanned = self
+            .scan_transactions(segments, later_segments, limit)
+            .map_err(CompactionError::from);
+        let TransactionScan {
+            aborted,
+            decided_end,
+        } = scanned.map_err(|error| self.explain_by_segment_change(&all_segments, error))?;
         // Stop before transactions whose markers may still be truncated.
         let end = segments.partition_point(|segment| segment.end().next_offset <= decided_end);
         let segments = segments.get(..end).unwrap_or_default();
-        let Some(last_segment) = segments.last() else { return Ok(None) };
-        cleanable.first_uncleanable =
-            cleanable.first_uncleanable.min(last_segment.end().next_offset);
+        let Some(last_segment) = segments.last() else {
+            return Ok(None);
+        };
+        cleanable.first_uncleanable = cleanable
+            .first_uncleanable
+            .min(last_segment.end().next_offset);
         if has_nothing_to_do(cleanable.first_uncleanable) {
             return Ok(None);
         }
@@ -213,7 +231,11 @@ impl Log {
         }
         // The map lacks the keys in a quarantined range, even if a repair ends during the run.
         let had_damage = segments.iter().any(|segment| segment.has_damage());
-        let mut meter = IoMeter { throttle, unreported_bytes: 0, bytes_read: 0 };
+        let mut meter = IoMeter {
+            throttle,
+            unreported_bytes: 0,
+            bytes_read: 0,
+        };
         let key_map = self
             .build_key_map(segments, &cleanable, config, &aborted, &mut meter)
             .map_err(|error| self.explain_by_segment_change(segments, error))?;
@@ -260,7 +282,9 @@ impl Log {
         stats.end_offset = key_map.end_offset();
         stats.bytes_read = meter.bytes_read;
         self.set_cleaned_end(stats.end_offset);
-        self.compaction.has_skipped_damage.store(has_skipped_damage, Ordering::Release);
+        self.compaction
+            .has_skipped_damage
+            .store(has_skipped_damage, Ordering::Release);
         Ok(Some(stats))
     }
 
@@ -272,7 +296,9 @@ impl Log {
     ) -> CompactionError {
         let current_segments = self.segments.load();
         let is_in_log = |segment: &Arc<Segment>| {
-            current_segments.iter().any(|current_segment| Arc::ptr_eq(current_segment, segment))
+            current_segments
+                .iter()
+                .any(|current_segment| Arc::ptr_eq(current_segment, segment))
         };
         match error {
             CompactionError::Storage(_) if !segments_read.iter().all(is_in_log) => {
@@ -285,7 +311,9 @@ impl Log {
     fn is_free_of_transactions(&self, segments: &[Arc<Segment>]) -> bool {
         let transaction_free_end =
             Offset(self.compaction.transaction_free_end.load(Ordering::Acquire));
-        segments.last().is_none_or(|last| transaction_free_end >= last.end().next_offset)
+        segments
+            .last()
+            .is_none_or(|last| transaction_free_end >= last.end().next_offset)
     }
 
     /// Finds the aborted transactions in `segments`. Their markers may be in `later_segments`, and count only below the offset `limit`. Remembers up to which offset the log has no transactional batches, so that the next scan starts there.
@@ -321,15 +349,20 @@ impl Log {
         let disk = &*self.env.disk;
         let cache = Mutex::new(SegmentCache::default());
         let secret = HashSecret::from_bytes(self.env.random.id());
-        let size =
-            KeyMapLimits { bytes_max: config.map_bytes_max, load_factor: config.load_factor };
+        let size = KeyMapLimits {
+            bytes_max: config.map_bytes_max,
+            load_factor: config.load_factor,
+        };
         let first_dirty = cleanable.first_dirty;
         let mut map = KeyMap::new(size, secret, first_dirty, cleanable.first_uncleanable);
         let mut transactions = TransactionTracker::starting_at(aborted, first_dirty);
         let mut hashed_keys = Vec::with_capacity(LOOKUP_GROUP_SIZE);
         let decompressed_bytes_max = self.config.load().decompressed_bytes_max;
 
-        for segment in segments.iter().filter(|segment| segment.end().next_offset > first_dirty) {
+        for segment in segments
+            .iter()
+            .filter(|segment| segment.end().next_offset > first_dirty)
+        {
             let path = segment.path();
             let segment_end = segment.end();
             let file = segment.file(disk, &cache)?;
@@ -340,11 +373,14 @@ impl Log {
                 Some(0)
             };
 
-            let Some(start_position) = start_position else { continue };
+            let Some(start_position) = start_position else {
+                continue;
+            };
             let mut previous_end = segment.base_offset;
             let mut walk = segment.batches(&*file, start_position, segment_end.size);
-            while let Some((position, batch)) =
-                walk.next().map_err(|error| error.into_log_error(&path, map.end_offset()))?
+            while let Some((position, batch)) = walk
+                .next()
+                .map_err(|error| error.into_log_error(&path, map.end_offset()))?
             {
                 let header = batch.header;
                 meter.count_read(header.size_in_bytes())?;
@@ -384,7 +420,11 @@ impl Log {
                     for record in records.by_ref().take(LOOKUP_GROUP_SIZE) {
                         let record = record.map_err(|error| damage_error(error.to_string()))?;
                         let offset = header.base_offset.plus(i64::from(record.offset_delta));
-                        let key = if offset >= first_dirty { record.key } else { None };
+                        let key = if offset >= first_dirty {
+                            record.key
+                        } else {
+                            None
+                        };
                         hashed_keys.extend(key.map(|key| (map.hash_key(key), offset)));
                     }
                     map.prefetch_slots(hashed_keys.iter().map(|(key, _)| *key));

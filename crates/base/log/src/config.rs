@@ -141,7 +141,10 @@ impl Default for LogConfig {
             retention_ms: Some(7 * 24 * 3_600_000),
             retention_bytes: None,
             tiering: None,
-            cleanup: CleanupPolicy { delete: true, compact: false },
+            cleanup: CleanupPolicy {
+                delete: true,
+                compact: false,
+            },
             min_compaction_lag_ms: 0,
             max_compaction_lag_ms: i64::MAX.unsigned_abs(),
             min_cleanable_dirty_ratio: 0.5,

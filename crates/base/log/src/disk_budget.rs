@@ -50,8 +50,10 @@ struct SecondCounters {
 impl DiskBudget {
     /// Sets the percentage of the time that background work gets in any case. Until this is called, background work never pauses.
     pub fn set_min_time_percent(&self, percent: u8) {
-        self.pause_ratio_max
-            .store(100 * RATIO_SCALE / u64::from(percent.clamp(1, 100)) - RATIO_SCALE, Relaxed);
+        self.pause_ratio_max.store(
+            100 * RATIO_SCALE / u64::from(percent.clamp(1, 100)) - RATIO_SCALE,
+            Relaxed,
+        );
     }
 
     /// Counts a sync that has made `bytes` of appends durable, to measure how busy producers keep the disk. A long sync counts as several, because an overloaded disk completes only few.
@@ -72,13 +74,18 @@ impl DiskBudget {
     /// Returns the counters of the current second. Two sets alternate between even and odd seconds. The first call in a new second resets its set, and shortens the pauses of background work by a sixteenth.
     fn current_counters(&self, now: Duration) -> &SecondCounters {
         let [even, odd] = &self.seconds;
-        let counters = if now.as_secs().is_multiple_of(2) { even } else { odd };
+        let counters = if now.as_secs().is_multiple_of(2) {
+            even
+        } else {
+            odd
+        };
         let previous_second = counters.second.swap(now.as_secs(), Relaxed);
         if previous_second != now.as_secs() {
             counters.syncs.store(0, Relaxed);
             counters.bytes.store(0, Relaxed);
             // Large batches bypass the journal, so there may be too few commits to shorten the pauses.
-            self.pause_ratio.store(self.pause_ratio.load(Relaxed) / 16 * 15, Relaxed);
+            self.pause_ratio
+                .store(self.pause_ratio.load(Relaxed) / 16 * 15, Relaxed);
         }
         counters
     }
@@ -102,7 +109,8 @@ impl DiskBudget {
             } else {
                 pause_ratio.saturating_sub(PAUSE_RATIO_STEP / 100)
             };
-        self.pause_ratio.store(pause_ratio.min(self.pause_ratio_max.load(Relaxed)), Relaxed);
+        self.pause_ratio
+            .store(pause_ratio.min(self.pause_ratio_max.load(Relaxed)), Relaxed);
     }
 
     /// Whether producers are writing.
@@ -126,8 +134,10 @@ impl DiskBudget {
         if !self.is_busy(now) || self.pause_ratio_max.load(Relaxed) == 0 {
             return Duration::ZERO;
         }
-        let min_bytes_per_second =
-            self.recent_max(now, |second| &second.bytes).saturating_mul(2).max(1);
+        let min_bytes_per_second = self
+            .recent_max(now, |second| &second.bytes)
+            .saturating_mul(2)
+            .max(1);
         let step_time_max =
             Duration::from_micros(bytes.saturating_mul(1_000_000) / min_bytes_per_second);
         step_time_max.saturating_sub(work_time).min(PAUSE_MAX)
@@ -156,7 +166,11 @@ mod tests {
     fn commit(budget: &DiskBudget, nth: u64, bytes: u64) {
         for number in 1..=1000 {
             budget.record_sync(bytes, Duration::ZERO, NOW);
-            budget.record_commit(Duration::from_micros(if number % nth == 0 { 5000 } else { 200 }));
+            budget.record_commit(Duration::from_micros(if number % nth == 0 {
+                5000
+            } else {
+                200
+            }));
         }
     }
 
@@ -170,9 +184,16 @@ mod tests {
     fn pauses_grow_with_slow_commits_and_shrink_without() {
         let budget = limited(10);
         commit(&budget, 333, 100);
-        assert!(budget.pause_after(1 << 20, STEP, NOW) <= STEP / 2, "the p99 is not affected");
+        assert!(
+            budget.pause_after(1 << 20, STEP, NOW) <= STEP / 2,
+            "the p99 is not affected"
+        );
         commit(&budget, 10, 100);
-        assert_eq!(budget.pause_after(1 << 20, STEP, NOW), 9 * STEP, "a tenth of the time is left");
+        assert_eq!(
+            budget.pause_after(1 << 20, STEP, NOW),
+            9 * STEP,
+            "a tenth of the time is left"
+        );
         (0..2).for_each(|_| commit(&budget, u64::MAX, 100));
         assert_eq!(budget.pause_after(1 << 20, STEP, NOW), Duration::ZERO);
     }
@@ -194,7 +215,13 @@ mod tests {
         });
         bench.append_times(35, &"a".repeat(100_000));
         let now = bench.sim.env().clock.monotonic();
-        assert_eq!(bench.dir.disk_budget().recent_max(now, |second| &second.bytes), 3 << 20);
+        assert_eq!(
+            bench
+                .dir
+                .disk_budget()
+                .recent_max(now, |second| &second.bytes),
+            3 << 20
+        );
     }
 
     #[test]
@@ -202,7 +229,10 @@ mod tests {
         let budget = limited(1);
         commit(&budget, 2_000, 50_000);
         assert_eq!(budget.pause_after(1_000_000, STEP, NOW), Duration::ZERO);
-        assert_eq!(STEP + budget.longest_pause(1_000_000, STEP, NOW), Duration::from_millis(10));
+        assert_eq!(
+            STEP + budget.longest_pause(1_000_000, STEP, NOW),
+            Duration::from_millis(10)
+        );
     }
 
     #[test]
@@ -210,7 +240,11 @@ mod tests {
         let budget = limited(1);
         commit(&budget, 2, 50_000);
         let pause = budget.pause_after(1_000_000, STEP, NOW);
-        assert_eq!(STEP + pause, Duration::from_millis(10), "twice the 50 MB/s of the appends");
+        assert_eq!(
+            STEP + pause,
+            Duration::from_millis(10),
+            "twice the 50 MB/s of the appends"
+        );
         assert_eq!(budget.pause_after(1 << 40, NOW, NOW), PAUSE_MAX);
 
         let later = NOW + Duration::from_secs(2);
@@ -222,7 +256,10 @@ mod tests {
 
         let unlimited = limited(100);
         commit(&unlimited, 2, 100);
-        assert_eq!(unlimited.longest_pause(1_000_000, STEP, NOW), Duration::ZERO);
+        assert_eq!(
+            unlimited.longest_pause(1_000_000, STEP, NOW),
+            Duration::ZERO
+        );
         assert_eq!(unlimited.pause_after(1_000_000, STEP, NOW), Duration::ZERO);
     }
 }

@@ -157,11 +157,18 @@ impl fmt::Display for DumpEntry {
                 first_offset: first,
                 marker_offset: last,
             }) => {
-                write!(f, "producerId: {producer_id} firstOffset: {first} marker: {last}")
+                write!(
+                    f,
+                    "producerId: {producer_id} firstOffset: {first} marker: {last}"
+                )
             }
             DumpEntry::Producer(entry) => write!(f, "{entry}"),
             DumpEntry::Epoch { epoch, start } => write!(f, "epoch: {epoch} startOffset: {start}"),
-            DumpEntry::Partition { topic, partition, offset } => {
+            DumpEntry::Partition {
+                topic,
+                partition,
+                offset,
+            } => {
                 write!(f, "topic: {topic} partition: {partition} offset: {offset}")
             }
             DumpEntry::Line(line) => f.write_str(line),
@@ -174,7 +181,11 @@ impl fmt::Display for DumpEntry {
 
 impl fmt::Display for BatchEntry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let BatchEntry { position, header, crc_is_valid } = self;
+        let BatchEntry {
+            position,
+            header,
+            crc_is_valid,
+        } = self;
         let timestamp_type = match header.attributes.timestamp_type() {
             TimestampType::CreateTime => "CreateTime",
             TimestampType::LogAppendTime => "LogAppendTime",
@@ -266,9 +277,15 @@ impl Iterator for Dump {
 
 /// Opens any file of a log directory to list its entries, like Kafka's `DumpLogSegments`. The file name selects the format. A segment is read batch by batch, and all other files at once.
 pub fn open(disk: &dyn Disk, path: &Path) -> Result<Dump, DumpError> {
-    let name = path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
+    let name = path
+        .file_name()
+        .map(|name| name.to_string_lossy().into_owned())
+        .unwrap_or_default();
     let name = name.strip_suffix(names::DELETED).unwrap_or(&name);
-    let to_error = |source| DumpError::Io { path: path.to_owned(), source };
+    let to_error = |source| DumpError::Io {
+        path: path.to_owned(),
+        source,
+    };
     // A `.torn` file, which has the bytes that recovery cut off a segment, has the format of a segment.
     if let Some((base_offset, extension)) = names::parse_segment_file(name)
         && (extension == names::LOG || extension.ends_with(names::TORN))
@@ -301,7 +318,11 @@ pub fn open(disk: &dyn Disk, path: &Path) -> Result<Dump, DumpError> {
                 dump_key_index(&*disk.open(path, OpenMode::Read).map_err(to_error)?)
             }
             name if name.ends_with(names::JOURNAL) => dump_journal_file(disk, path)?,
-            _ => return Err(DumpError::UnknownKind { path: path.to_owned() }),
+            _ => {
+                return Err(DumpError::UnknownKind {
+                    path: path.to_owned(),
+                });
+            }
         },
     };
     Ok(Dump(DumpSource::Loaded(entries.into_iter())))
@@ -361,7 +382,11 @@ impl SegmentDump {
 
         let crc_is_valid =
             records::Batch::parse(&bytes).is_ok_and(|batch| batch.check_crc().is_ok());
-        Some(DumpEntry::Batch(BatchEntry { position, header, crc_is_valid }))
+        Some(DumpEntry::Batch(BatchEntry {
+            position,
+            header,
+            crc_is_valid,
+        }))
     }
 }
 
@@ -371,7 +396,10 @@ fn complete_len(bytes: &[u8], entry_len: usize, entries: &mut Vec<DumpEntry>) ->
     if complete_bytes != bytes.len() {
         entries.push(DumpEntry::Damage {
             position: to_position(complete_bytes),
-            what: format!("{} bytes are not a whole entry", bytes.len() - complete_bytes),
+            what: format!(
+                "{} bytes are not a whole entry",
+                bytes.len() - complete_bytes
+            ),
         });
     }
     complete_bytes
@@ -394,10 +422,16 @@ fn dump_offset_index(base_offset: Offset, bytes: &[u8]) -> Vec<DumpEntry> {
             entry.relative_offset > previous.relative_offset && entry.position > previous.position
         });
         let offset = base_offset.plus(i64::from(entry.relative_offset));
-        entries.push(DumpEntry::Offset { offset, position: entry.position });
+        entries.push(DumpEntry::Offset {
+            offset,
+            position: entry.position,
+        });
         if !increases {
             let position = to_position(entry_index * OFFSET_ENTRY_LEN);
-            entries.push(DumpEntry::Damage { position, what: "the entries go back".to_owned() });
+            entries.push(DumpEntry::Damage {
+                position,
+                what: "the entries go back".to_owned(),
+            });
         }
         previous = Some(entry);
     }
@@ -420,10 +454,16 @@ fn dump_time_index(base_offset: Offset, bytes: &[u8]) -> Vec<DumpEntry> {
                 && entry.relative_offset >= previous.relative_offset
         });
         let offset = base_offset.plus(i64::from(entry.relative_offset));
-        entries.push(DumpEntry::Time { timestamp: entry.timestamp, offset });
+        entries.push(DumpEntry::Time {
+            timestamp: entry.timestamp,
+            offset,
+        });
         if !increases {
             let position = to_position(entry_index * TIME_ENTRY_LEN);
-            entries.push(DumpEntry::Damage { position, what: "the entries go back".to_owned() });
+            entries.push(DumpEntry::Damage {
+                position,
+                what: "the entries go back".to_owned(),
+            });
         }
         previous = Some(entry);
     }
@@ -435,10 +475,15 @@ fn dump_time_index(base_offset: Offset, bytes: &[u8]) -> Vec<DumpEntry> {
 /// Lists the aborted transactions in a `.txnindex` file, or one entry of damage if it cannot be decoded.
 fn dump_txn_index(bytes: &[u8]) -> Vec<DumpEntry> {
     match TxnIndexFile::decode(bytes) {
-        Ok(file) => {
-            file.entries.into_iter().map(|entry| DumpEntry::Aborted(entry.transaction)).collect()
-        }
-        Err(what) => vec![DumpEntry::Damage { position: 0, what: what.to_owned() }],
+        Ok(file) => file
+            .entries
+            .into_iter()
+            .map(|entry| DumpEntry::Aborted(entry.transaction))
+            .collect(),
+        Err(what) => vec![DumpEntry::Damage {
+            position: 0,
+            what: what.to_owned(),
+        }],
     }
 }
 
@@ -453,7 +498,10 @@ fn dump_producer_snapshot(bytes: &[u8]) -> Vec<DumpEntry> {
             };
             producers.entries().into_iter().map(to_entry).collect()
         }
-        Err(error) => vec![DumpEntry::Damage { position: 0, what: error.to_string() }],
+        Err(error) => vec![DumpEntry::Damage {
+            position: 0,
+            what: error.to_string(),
+        }],
     }
 }
 
@@ -463,7 +511,10 @@ fn dump_leader_epochs(bytes: &[u8]) -> Vec<DumpEntry> {
         Some(epochs) => epochs
             .entries()
             .iter()
-            .map(|(epoch, start)| DumpEntry::Epoch { epoch: *epoch, start: *start })
+            .map(|(epoch, start)| DumpEntry::Epoch {
+                epoch: *epoch,
+                start: *start,
+            })
             .collect(),
         None => vec![DumpEntry::Damage {
             position: 0,
@@ -495,14 +546,20 @@ fn dump_offset_checkpoint(bytes: &[u8]) -> Vec<DumpEntry> {
                 .map(str::len)
                 .sum::<usize>();
             let what = format!("line {line_number} is not what was written");
-            vec![DumpEntry::Damage { position: to_position(line_start), what }]
+            vec![DumpEntry::Damage {
+                position: to_position(line_start),
+                what,
+            }]
         }
     }
 }
 
 /// Lists the entries of a file of the write-ahead journal, each followed by its records, and the damage between them.
 fn dump_journal_file(disk: &dyn Disk, path: &Path) -> Result<Vec<DumpEntry>, DumpError> {
-    let to_error = |source| DumpError::Io { path: path.to_owned(), source };
+    let to_error = |source| DumpError::Io {
+        path: path.to_owned(),
+        source,
+    };
     let file = disk.open(path, OpenMode::Read).map_err(to_error)?;
     let items = chain::describe(path, file).map_err(|error| to_error(io::Error::other(error)))?;
     let mut entries = Vec::new();
@@ -511,7 +568,9 @@ fn dump_journal_file(disk: &dyn Disk, path: &Path) -> Result<Vec<DumpEntry>, Dum
             chain::JournalItem::Entry(header, records) => {
                 entries.push(DumpEntry::Line(format!("{header} position: {position}")));
                 entries.extend(
-                    records.into_iter().map(|record| DumpEntry::Line(format!("  {record}"))),
+                    records
+                        .into_iter()
+                        .map(|record| DumpEntry::Line(format!("  {record}"))),
                 );
             }
             chain::JournalItem::Damage(what) => entries.push(DumpEntry::Damage { position, what }),
@@ -523,11 +582,17 @@ fn dump_journal_file(disk: &dyn Disk, path: &Path) -> Result<Vec<DumpEntry>, Dum
 /// Lists the ranges in a partition's `quarantine` file, which names the damaged records that are no longer served. Each is reported as damage.
 fn dump_quarantine(bytes: &[u8]) -> Vec<DumpEntry> {
     let Some(quarantine) = Quarantine::decode(bytes) else {
-        return vec![DumpEntry::Damage { position: 0, what: "not what was written".to_owned() }];
+        return vec![DumpEntry::Damage {
+            position: 0,
+            what: "not what was written".to_owned(),
+        }];
     };
     let ranges = quarantine.ranges().iter();
     ranges
-        .map(|range| DumpEntry::Damage { position: range.position.into(), what: range.to_string() })
+        .map(|range| DumpEntry::Damage {
+            position: range.position.into(),
+            what: range.to_string(),
+        })
         .collect()
 }
 
@@ -535,23 +600,38 @@ fn dump_quarantine(bytes: &[u8]) -> Vec<DumpEntry> {
 fn dump_key_index(file: &dyn File) -> Vec<DumpEntry> {
     match RunTable::read(file).and_then(|table| table.read_all_entries(file).map(|_| table.header))
     {
-        Ok(RunHeader { offsets, entry_count: entries, .. }) => vec![DumpEntry::Line(format!(
+        Ok(RunHeader {
+            offsets,
+            entry_count: entries,
+            ..
+        }) => vec![DumpEntry::Line(format!(
             "{entries} keys of the records from offset {} to before {}",
             offsets.start, offsets.end
         ))],
-        Err(error) => vec![DumpEntry::Damage { position: 0, what: error.to_string() }],
+        Err(error) => vec![DumpEntry::Damage {
+            position: 0,
+            what: error.to_string(),
+        }],
     }
 }
 
 fn dump_catalogue(bytes: &[u8]) -> Vec<DumpEntry> {
     match Catalogue::decode(bytes) {
-        Ok(catalogue) => catalogue::describe(&catalogue).map(DumpEntry::Line).collect(),
-        Err(what) => vec![DumpEntry::Damage { position: 0, what: what.to_owned() }],
+        Ok(catalogue) => catalogue::describe(&catalogue)
+            .map(DumpEntry::Line)
+            .collect(),
+        Err(what) => vec![DumpEntry::Damage {
+            position: 0,
+            what: what.to_owned(),
+        }],
     }
 }
 
 fn dump_text(bytes: &[u8]) -> Vec<DumpEntry> {
-    String::from_utf8_lossy(bytes).lines().map(|line| DumpEntry::Line(line.to_owned())).collect()
+    String::from_utf8_lossy(bytes)
+        .lines()
+        .map(|line| DumpEntry::Line(line.to_owned()))
+        .collect()
 }
 
 #[cfg(test)]

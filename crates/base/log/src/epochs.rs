@@ -24,13 +24,20 @@ pub struct LeaderEpochCache {
 impl LeaderEpochCache {
     /// The epochs that start before `end`, for the catalogue.
     pub(crate) fn to_stored(&self, end: Offset) -> StoredEpochs {
-        self.entries.iter().copied().take_while(|(_, start)| *start < end).collect()
+        self.entries
+            .iter()
+            .copied()
+            .take_while(|(_, start)| *start < end)
+            .collect()
     }
 
     /// Converts the list in the catalogue. Returns `None` if epochs or offsets do not increase.
     pub(crate) fn from_stored(entries: &[(LeaderEpoch, Offset)]) -> Option<LeaderEpochCache> {
         let mut epochs = LeaderEpochCache::default();
-        entries.iter().all(|&(epoch, start)| epochs.try_push(epoch, start)).then_some(epochs)
+        entries
+            .iter()
+            .all(|&(epoch, start)| epochs.try_push(epoch, start))
+            .then_some(epochs)
     }
 
     /// Removes the epochs that start at or after `end`.
@@ -114,10 +121,15 @@ impl LeaderEpochCache {
             return Some((epoch, log_end));
         }
 
-        let higher_index = self.entries.partition_point(|(entry_epoch, _)| *entry_epoch <= epoch);
+        let higher_index = self
+            .entries
+            .partition_point(|(entry_epoch, _)| *entry_epoch <= epoch);
         // Nothing is known about an epoch above the newest one.
         let (_, end_offset) = self.get(higher_index)?;
-        match higher_index.checked_sub(1).and_then(|floor_index| self.get(floor_index)) {
+        match higher_index
+            .checked_sub(1)
+            .and_then(|floor_index| self.get(floor_index))
+        {
             Some((floor_epoch, _)) => Some((floor_epoch, end_offset)),
             // It is older than all known epochs, so it ended before the first of them.
             None => Some((epoch, end_offset)),
@@ -133,8 +145,12 @@ impl LeaderEpochCache {
 
     /// Removes the epochs that ended before the new log start `start`. The epoch at `start` then starts there. Returns whether anything changed.
     pub fn truncate_from_start(&mut self, start: Offset) -> bool {
-        let started_count = self.entries.partition_point(|(_, epoch_start)| *epoch_start <= start);
-        let Some(floor_index) = started_count.checked_sub(1) else { return false };
+        let started_count = self
+            .entries
+            .partition_point(|(_, epoch_start)| *epoch_start <= start);
+        let Some(floor_index) = started_count.checked_sub(1) else {
+            return false;
+        };
         self.entries.drain(..floor_index);
         match self.entries.first_mut() {
             Some((_, epoch_start)) if *epoch_start < start => {
@@ -222,7 +238,8 @@ impl SharedEpochCache {
     pub fn update<T>(&self, change: impl FnOnce(&mut LeaderEpochCache) -> T) -> T {
         let mut cache = self.cache.write();
         let result = change(&mut cache);
-        self.latest.store(latest_or_sentinel(&cache), Ordering::Release);
+        self.latest
+            .store(latest_or_sentinel(&cache), Ordering::Release);
         result
     }
 }

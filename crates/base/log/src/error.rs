@@ -14,7 +14,9 @@ use crate::damage::DamagedRange;
 /// Fails if an earlier write or sync error has fenced the log directory. It then takes no more writes, because the state of its disk is unknown.
 pub(crate) fn ensure_not_fenced(fatal_error: &OnceLock<LogError>) -> Result<(), LogError> {
     match fatal_error.get() {
-        Some(cause) => Err(LogError::Fenced { cause: Arc::new(cause.clone()) }),
+        Some(cause) => Err(LogError::Fenced {
+            cause: Arc::new(cause.clone()),
+        }),
         None => Ok(()),
     }
 }
@@ -111,15 +113,20 @@ pub enum LogError {
 
 impl LogError {
     pub(crate) fn io(path: &Path, operation: &'static str, source: io::Error) -> LogError {
-        LogError::Io { path: path.to_owned(), doing: operation, source: Arc::new(source) }
+        LogError::Io {
+            path: path.to_owned(),
+            doing: operation,
+            source: Arc::new(source),
+        }
     }
 
     /// Converts the I/O error of a write that can be undone or repeated as a whole. A full disk becomes [`LogError::Full`], which callers may retry. `operation` is the verb for the message.
     pub(crate) fn from_write(path: &Path, operation: &'static str, source: io::Error) -> LogError {
         match source.kind() {
-            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
-                LogError::Full { path: path.to_owned(), doing: operation }
-            }
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => LogError::Full {
+                path: path.to_owned(),
+                doing: operation,
+            },
             _ => LogError::io(path, operation, source),
         }
     }
@@ -285,7 +292,10 @@ pub enum AppendError {
 
 impl AppendError {
     pub(crate) fn invalid(message: impl Into<String>) -> AppendError {
-        AppendError::InvalidRecord { message: message.into(), records: Vec::new() }
+        AppendError::InvalidRecord {
+            message: message.into(),
+            records: Vec::new(),
+        }
     }
 
     /// Whether the same request may succeed later.
@@ -373,7 +383,10 @@ impl ReadError {
     /// Whether only the requested part of the log is damaged.
     #[must_use]
     pub fn is_damage(&self) -> bool {
-        matches!(self, ReadError::Quarantined { .. } | ReadError::Storage(LogError::Damaged { .. }))
+        matches!(
+            self,
+            ReadError::Quarantined { .. } | ReadError::Storage(LogError::Damaged { .. })
+        )
     }
 }
 

@@ -82,8 +82,12 @@ pub(crate) fn find_damaged_parts(
     segment: &SegmentToCheck<'_>,
     continue_after: &mut dyn FnMut(usize) -> bool,
 ) -> Result<Vec<DamagedPart>, ExamineError> {
-    let mut window =
-        SegmentWindow { segment, continue_after, bytes: Vec::new(), start_position: 0 };
+    let mut window = SegmentWindow {
+        segment,
+        continue_after,
+        bytes: Vec::new(),
+        start_position: 0,
+    };
     let mut tracker = DamageTracker::new(segment);
     let mut candidates_left = SEARCH_CANDIDATES_MAX;
     let mut position = 0;
@@ -104,8 +108,9 @@ pub(crate) fn find_damaged_parts(
         };
 
         // The header of a damaged batch is believed only if its base offset continues the previous batch.
-        let header =
-            invalid_batch.header.filter(|header| tracker.is_expected_offset(header.base_offset));
+        let header = invalid_batch
+            .header
+            .filter(|header| tracker.is_expected_offset(header.base_offset));
         let expected_next_offset = header.map(|header| header.next_offset());
         let length_is_right = match invalid_batch.end_position {
             Some(end_position) if end_position == segment.size => true,
@@ -168,8 +173,10 @@ impl SegmentWindow<'_, '_> {
         }
 
         self.bytes.resize(remaining.min(WINDOW_BYTES), 0);
-        let read_result =
-            self.segment.file.read_exact_uncached(&mut self.bytes, u64::from(position));
+        let read_result = self
+            .segment
+            .file
+            .read_exact_uncached(&mut self.bytes, u64::from(position));
         if let Err(error) = read_result {
             self.bytes.clear();
             return Err(error.into());
@@ -191,7 +198,11 @@ impl SegmentWindow<'_, '_> {
         let base_offset = self.segment.base_offset;
         let end_offset = self.segment.end_offset;
         let invalid = |what: String, header, end_position| {
-            Ok(Err(InvalidBatch { what, header, end_position }))
+            Ok(Err(InvalidBatch {
+                what,
+                header,
+                end_position,
+            }))
         };
         let header = match BatchHeader::parse(self.bytes_at(position, HEADER_LEN)?) {
             Ok(header) => header,
@@ -272,10 +283,17 @@ impl SegmentWindow<'_, '_> {
             return Ok(Ok(batch));
         }
 
-        let what = format!("the leader epoch is {}, expected {epoch}", batch.header.leader_epoch);
+        let what = format!(
+            "the leader epoch is {}, expected {epoch}",
+            batch.header.leader_epoch
+        );
         let header = Some(batch.header);
         let end_position = Some(batch.end_position);
-        Ok(Err(InvalidBatch { what, header, end_position }))
+        Ok(Err(InvalidBatch {
+            what,
+            header,
+            end_position,
+        }))
     }
 
     /// Whether a batch begins at `position`: either a valid one, or a damaged one with the base offset `expected_offset`.
@@ -310,7 +328,9 @@ impl SegmentWindow<'_, '_> {
                     return false;
                 };
                 let base_offset = Offset(i64::from_be_bytes(*base_offset));
-                let len = rest.first_chunk::<4>().map_or(0, |len| u32::from_be_bytes(*len));
+                let len = rest
+                    .first_chunk::<4>()
+                    .map_or(0, |len| u32::from_be_bytes(*len));
                 bytes.get(MAGIC_POSITION) == Some(&2)
                     && base_offset >= min_offset
                     && base_offset < end_offset
@@ -322,7 +342,9 @@ impl SegmentWindow<'_, '_> {
             position += u32::try_from(candidate.unwrap_or(searched_len)).unwrap_or(u32::MAX);
             if candidate.is_some() {
                 *candidates_left -= 1;
-                if self.check_batch_at(position)?.is_ok_and(|batch| batch.base_offset >= min_offset)
+                if self
+                    .check_batch_at(position)?
+                    .is_ok_and(|batch| batch.base_offset >= min_offset)
                 {
                     return Ok(Some(position));
                 }
@@ -384,9 +406,13 @@ impl<'a> DamageTracker<'a> {
     /// Processes the next batch with a valid checksum. The checksum does not cover base offsets, so a batch after a gap stays unconfirmed until the next one arrives. This batch confirms that previous one, or disputes it by overlapping its offsets, which opens a damaged range.
     fn add_valid_batch(&mut self, mut batch: ValidBatch) {
         batch.is_from_search = std::mem::take(&mut self.is_next_from_search);
-        let Some(previous) = self.unconfirmed else { return self.classify_batch(batch) };
-        let disputed_end =
-            self.open_damage.as_ref().and_then(|open_damage| open_damage.disputed_end);
+        let Some(previous) = self.unconfirmed else {
+            return self.classify_batch(batch);
+        };
+        let disputed_end = self
+            .open_damage
+            .as_ref()
+            .and_then(|open_damage| open_damage.disputed_end);
         if batch.base_offset == previous.next_offset {
             self.accept(previous);
             self.accept(batch);
@@ -410,8 +436,11 @@ impl<'a> DamageTracker<'a> {
                 batch.base_offset, previous.next_offset
             );
             let open_damage = self.open_damage_at(previous.position, what);
-            open_damage.disputed_end =
-                Some(disputed_end.unwrap_or(previous.next_offset).max(previous.next_offset));
+            open_damage.disputed_end = Some(
+                disputed_end
+                    .unwrap_or(previous.next_offset)
+                    .max(previous.next_offset),
+            );
             self.unconfirmed = Some(batch);
         } else {
             self.resolve_unconfirmed();
@@ -443,8 +472,10 @@ impl<'a> DamageTracker<'a> {
 
     /// Records a batch whose base offset is certainly wrong as damage. If the damage begins with this batch, also works out the base offset that the next batch should have.
     fn add_misplaced_batch(&mut self, batch: ValidBatch) {
-        let what =
-            format!("the base offset is {}, expected {}", batch.base_offset, self.end_offset);
+        let what = format!(
+            "the base offset is {}, expected {}",
+            batch.base_offset, self.end_offset
+        );
         // The checksum covers the last offset delta, so the number of offsets in the batch is
         // right.
         let expected_offset = self.end_offset.plus(batch.next_offset - batch.base_offset);
@@ -462,9 +493,13 @@ impl<'a> DamageTracker<'a> {
 
     /// Decides about the batch that awaits confirmation of its base offset, because no batch follows that could confirm it. Accepts it unless other batches contradict it, or a byte-wise search found it.
     fn resolve_unconfirmed(&mut self) {
-        let Some(batch) = self.unconfirmed.take() else { return };
-        let is_disputed =
-            self.open_damage.as_ref().is_some_and(|open_damage| open_damage.disputed_end.is_some());
+        let Some(batch) = self.unconfirmed.take() else {
+            return;
+        };
+        let is_disputed = self
+            .open_damage
+            .as_ref()
+            .is_some_and(|open_damage| open_damage.disputed_end.is_some());
         if !is_disputed && !batch.is_from_search {
             self.accept(batch);
         }
@@ -508,14 +543,22 @@ impl<'a> DamageTracker<'a> {
 
     /// Ends the check of a segment, and returns all damaged parts. Decides about the last batch if its base offset is still unconfirmed, reports offsets that are missing at the end, and extends damage that is still open to the end of the segment.
     fn finish(mut self) -> Vec<DamagedPart> {
-        let SegmentToCheck { size, end_offset, is_end_exact, .. } = *self.segment;
+        let SegmentToCheck {
+            size,
+            end_offset,
+            is_end_exact,
+            ..
+        } = *self.segment;
         if let Some(last_batch) = self.unconfirmed.take() {
             let is_disputed = self
                 .open_damage
                 .as_ref()
                 .is_some_and(|open_damage| open_damage.disputed_end.is_some());
-            let is_plausible =
-                if is_end_exact { last_batch.next_offset == end_offset } else { !is_disputed };
+            let is_plausible = if is_end_exact {
+                last_batch.next_offset == end_offset
+            } else {
+                !is_disputed
+            };
             if is_plausible {
                 self.accept(last_batch);
             } else {
@@ -528,12 +571,19 @@ impl<'a> DamageTracker<'a> {
         }
 
         if is_end_exact && self.end_offset < end_offset {
-            let what =
-                format!("the offsets from {} up to {end_offset} are missing", self.end_offset);
+            let what = format!(
+                "the offsets from {} up to {end_offset} are missing",
+                self.end_offset
+            );
             self.open_damage_at(size, what);
         }
         if let Some(open_damage) = self.open_damage {
-            let OpenDamage { position, start_offset, what, .. } = open_damage;
+            let OpenDamage {
+                position,
+                start_offset,
+                what,
+                ..
+            } = open_damage;
             self.damaged_parts.push(DamagedPart {
                 position,
                 end_position: size,

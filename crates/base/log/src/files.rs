@@ -43,12 +43,13 @@ pub(crate) fn write_if_changed(
     let len_max = u64::try_from(content.len()).unwrap_or(u64::MAX);
     match disk.read(path, len_max) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => write(disk, path, content),
-        Ok(old_content) if old_content == content => {
-            disk.open(path, OpenMode::Write).map_err(|error| LogError::io(path, "open", error))
-        }
+        Ok(old_content) if old_content == content => disk
+            .open(path, OpenMode::Write)
+            .map_err(|error| LogError::io(path, "open", error)),
         Ok(_) | Err(_) => {
             replace(disk, path, content)?;
-            disk.open(path, OpenMode::Write).map_err(|error| LogError::io(path, "open", error))
+            disk.open(path, OpenMode::Write)
+                .map_err(|error| LogError::io(path, "open", error))
         }
     }
 }
@@ -68,7 +69,8 @@ pub(crate) fn replace(disk: &dyn Disk, path: &Path, content: &[u8]) -> Result<()
 }
 
 pub(crate) fn sync_dir(disk: &dyn Disk, path: &Path) -> Result<(), LogError> {
-    disk.sync_dir(path).map_err(|error| LogError::io(path, "sync directory", error))
+    disk.sync_dir(path)
+        .map_err(|error| LogError::io(path, "sync directory", error))
 }
 
 /// Truncates a file in steps before it is removed, so that commits do not have to wait. Not for
@@ -84,7 +86,9 @@ pub(crate) fn shrink(env: &Env, path: &Path) {
 
 /// Truncates a large file in steps before it is removed, because freeing all its blocks at once would stall the syncs of producers. Sleeps after each step for as long as it took, and stops when `should_continue` returns false. Errors are left to the removal to report.
 pub(crate) fn shrink_while(env: &Env, path: &Path, should_continue: impl Fn() -> bool) {
-    let Ok(file) = env.disk.open(path, OpenMode::Write) else { return };
+    let Ok(file) = env.disk.open(path, OpenMode::Write) else {
+        return;
+    };
     let mut len = file.len().unwrap_or(0);
     while len > SHRINK_STEP_BYTES && should_continue() {
         len -= SHRINK_STEP_BYTES;
@@ -125,7 +129,11 @@ mod tests {
         assert_eq!(sim.disk.change_count() - before, 2);
 
         shrink(&env, path);
-        assert_eq!(sim.disk.change_count() - before, 2, "the file is already small");
+        assert_eq!(
+            sim.disk.change_count() - before,
+            2,
+            "the file is already small"
+        );
         shrink(&env, Path::new("/missing"));
     }
 }

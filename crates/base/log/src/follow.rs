@@ -49,8 +49,12 @@ impl Log {
 
         if log_start == log_end && batches.first().is_some_and(straddles_log_end) {
             // Move the empty log back to where the batch begins, and raise the log start again afterwards. That would forget the producer state, so it is carried over.
-            let first_offset = batches.first().map_or(log_end, |batch| batch.header.base_offset);
-            let producer_state = self.encode_producers_below(first_offset).unwrap_or_default();
+            let first_offset = batches
+                .first()
+                .map_or(log_end, |batch| batch.header.base_offset);
+            let producer_state = self
+                .encode_producers_below(first_offset)
+                .unwrap_or_default();
             self.truncate_fully_and_start_at(first_offset)?;
             self.inherit_producers(&producer_state)?;
             let info = self.append_replicated_batches(bytes, &batches)?;
@@ -112,14 +116,20 @@ impl Log {
                 let header = &batch.header;
                 self.epochs.assign(header.leader_epoch, header.base_offset);
                 let is_control = header.attributes.is_control();
-                let marker = if is_control { parse_end_txn_marker(batch) } else { None };
+                let marker = if is_control {
+                    parse_end_txn_marker(batch)
+                } else {
+                    None
+                };
                 if let Some(change) = writer.producers.apply_batch(header, marker, now_ms) {
                     self.transactions.apply(&writer.active_segment, change);
                 }
             }
 
-            let end_offset =
-                block.batches.last().map_or(info.log_end, |last| last.last_offset.next());
+            let end_offset = block
+                .batches
+                .last()
+                .map_or(info.log_end, |last| last.last_offset.next());
             self.log_end.store(end_offset.0, Ordering::Release);
             remaining = later_batches;
             bytes = later_bytes;
@@ -132,15 +142,21 @@ impl Log {
         let first_offset = header.base_offset;
         let log_end = self.log_end();
         if first_offset < log_end {
-            return Err(AppendError::OutOfOrder { first: first_offset, log_end });
+            return Err(AppendError::OutOfOrder {
+                first: first_offset,
+                log_end,
+            });
         }
 
         check_gap(header, log_end)?;
-        let Some(epoch) = known_epoch(header.leader_epoch) else { return Ok(()) };
+        let Some(epoch) = known_epoch(header.leader_epoch) else {
+            return Ok(());
+        };
         let newer_local_epoch = || self.latest_epoch().filter(|latest| epoch < *latest);
         if newer_local_epoch().is_some() {
             // This replica may have begun an epoch as the leader without appending a record.
-            self.epochs.update(|epochs| epochs.truncate_from_end(log_end));
+            self.epochs
+                .update(|epochs| epochs.truncate_from_end(log_end));
         }
 
         match newer_local_epoch() {
@@ -172,7 +188,10 @@ impl Log {
         config: &LogConfig,
         batches: &[Batch<'_>],
     ) -> usize {
-        if writer.active_segment.index_is_full(config.segment_index_bytes) {
+        if writer
+            .active_segment
+            .index_is_full(config.segment_index_bytes)
+        {
             return 0;
         }
 
@@ -214,8 +233,9 @@ fn validate_replicated_batches(bytes: &[u8]) -> Result<SmallVec<[Batch<'_>; 4]>,
             )));
         }
 
-        let previous_end =
-            valid_batches.last().map_or(Offset::ZERO, |previous| previous.header.next_offset());
+        let previous_end = valid_batches
+            .last()
+            .map_or(Offset::ZERO, |previous| previous.header.next_offset());
         if header.base_offset < previous_end || header.next_offset() == Offset::MAX {
             return Err(AppendError::invalid(format!(
                 "the batch at offset {} follows one that ends at {previous_end}",
@@ -249,9 +269,12 @@ fn check_gap(header: &BatchHeader, previous_end: Offset) -> Result<(), AppendErr
 /// hide.
 fn could_tear_base_offset(position: u64, previous_end: Offset, base_offset: Offset) -> bool {
     let bytes_in_first_sector = SECTOR_BYTES - position % SECTOR_BYTES;
-    let lost_bits = u32::try_from(bytes_in_first_sector * 8).ok().filter(|bits| *bits < i64::BITS);
-    let torn_offset =
-        lost_bits.map_or(base_offset.0, |bits| base_offset.0 & (u64::MAX >> bits).cast_signed());
+    let lost_bits = u32::try_from(bytes_in_first_sector * 8)
+        .ok()
+        .filter(|bits| *bits < i64::BITS);
+    let torn_offset = lost_bits.map_or(base_offset.0, |bits| {
+        base_offset.0 & (u64::MAX >> bits).cast_signed()
+    });
     torn_offset != base_offset.0 && torn_offset >= previous_end.0
 }
 

@@ -101,7 +101,10 @@ impl FreeSpace {
         if self.is_full() {
             return Err(self.disk_full_error());
         }
-        let total = self.bytes_counted.fetch_add(bytes, Ordering::AcqRel).saturating_add(bytes);
+        let total = self
+            .bytes_counted
+            .fetch_add(bytes, Ordering::AcqRel)
+            .saturating_add(bytes);
         if total <= self.client_limit.load(Ordering::Acquire) || self.measure_for(bytes) {
             return Ok(());
         }
@@ -111,7 +114,9 @@ impl FreeSpace {
     /// Whether the disk has space for `bytes` of the broker's own records, which may use a part of the reserve. Measures the free space again before it says no.
     pub fn has_internal_space(&self, bytes: u64) -> bool {
         let fits = || {
-            self.bytes_counted.load(Ordering::Acquire).saturating_add(bytes)
+            self.bytes_counted
+                .load(Ordering::Acquire)
+                .saturating_add(bytes)
                 <= self.internal_limit.load(Ordering::Acquire)
         };
         if fits() {
@@ -124,7 +129,10 @@ impl FreeSpace {
     /// Counts bytes that the broker itself wants to append, or that a follower copies. These may use a part of the disk's reserve. Fails if they would use the rest, which is kept for work that frees space, such as compaction.
     pub fn admit_internal(&self, bytes: u64) -> Result<(), LogError> {
         let is_within_limit = |total| total <= self.internal_limit.load(Ordering::Acquire);
-        let total = self.bytes_counted.fetch_add(bytes, Ordering::AcqRel).saturating_add(bytes);
+        let total = self
+            .bytes_counted
+            .fetch_add(bytes, Ordering::AcqRel)
+            .saturating_add(bytes);
         if is_within_limit(total) {
             return Ok(());
         }
@@ -132,11 +140,17 @@ impl FreeSpace {
         // The count is probably too high, so the free space is measured again.
         self.bytes_counted.fetch_sub(bytes, Ordering::AcqRel);
         self.measure();
-        let total = self.bytes_counted.fetch_add(bytes, Ordering::AcqRel).saturating_add(bytes);
+        let total = self
+            .bytes_counted
+            .fetch_add(bytes, Ordering::AcqRel)
+            .saturating_add(bytes);
         if is_within_limit(total) {
             return Ok(());
         }
-        Err(LogError::Full { path: self.path.clone(), doing: "accept more records in" })
+        Err(LogError::Full {
+            path: self.path.clone(),
+            doing: "accept more records in",
+        })
     }
 
     /// Measures the free space. If there is enough, records of clients are accepted again.
@@ -173,7 +187,8 @@ impl FreeSpace {
 
     fn ballast_action(&self) -> Option<BallastAction> {
         let space = self.env.disk.space(&self.path).ok()?;
-        self.ballast.next_action(space, self.reserve_for_disk(space.total))
+        self.ballast
+            .next_action(space, self.reserve_for_disk(space.total))
     }
 
     /// Records that a write failed because the disk itself is full, so that producers are rejected until a measurement finds space again. Logs only the first such failure.
@@ -228,9 +243,12 @@ impl FreeSpace {
             0 => u64::MAX,
             _ => bytes_counted.saturating_add(space.available.saturating_sub(kept_free)),
         };
-        self.client_limit.store(limit_leaving(reserve), Ordering::Release);
-        self.internal_limit
-            .store(limit_leaving(freeing_reserve(reserve, space.total)), Ordering::Release);
+        self.client_limit
+            .store(limit_leaving(reserve), Ordering::Release);
+        self.internal_limit.store(
+            limit_leaving(freeing_reserve(reserve, space.total)),
+            Ordering::Release,
+        );
         !self.is_full()
     }
 
@@ -243,17 +261,24 @@ impl FreeSpace {
     }
 
     fn disk_full_error(&self) -> LogError {
-        LogError::Full { path: self.path.clone(), doing: "accept records of producers in" }
+        LogError::Full {
+            path: self.path.clone(),
+            doing: "accept records of producers in",
+        }
     }
 }
 
 /// The part of the reserve that the broker's own records must leave free.
 fn freeing_reserve(reserve: u64, total: u64) -> u64 {
-    (reserve / FREEING_DIVISOR).min(total / FREEING_DISK_DIVISOR_MIN).min(FREEING_MAX)
+    (reserve / FREEING_DIVISOR)
+        .min(total / FREEING_DISK_DIVISOR_MIN)
+        .min(FREEING_MAX)
 }
 
 fn default_reserve(total: u64) -> u64 {
-    (total / RESERVE_DIVISOR).clamp(RESERVE_MIN, RESERVE_MAX).min(total / RESERVE_DIVISOR_MIN)
+    (total / RESERVE_DIVISOR)
+        .clamp(RESERVE_MIN, RESERVE_MAX)
+        .min(total / RESERVE_DIVISOR_MIN)
 }
 
 #[cfg(test)]

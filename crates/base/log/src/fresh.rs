@@ -44,7 +44,10 @@ struct Generation {
 impl Freshness {
     /// Records an append at `position`. For one to two seconds, its bytes count as fresh: they are still in the page cache, and are served without verifying their checksum. Appends are grouped into generations of one second, of which the last two are kept. Call this before the write, which may be slow.
     pub fn record_append(&self, position: u32, clock: &Arc<dyn Clock>) {
-        let generation = Generation { position: position.into(), started_at: clock.monotonic() };
+        let generation = Generation {
+            position: position.into(),
+            started_at: clock.monotonic(),
+        };
         match &mut *self.0.lock() {
             Some(generations)
                 if generation.started_at < generations.newer.started_at + GENERATION_DURATION => {}
@@ -69,7 +72,11 @@ impl Freshness {
     /// The position from which the segment's bytes are fresh: written so recently that they are still in the page cache and need no verification. `None` if no byte is.
     pub fn start_position(&self) -> Option<u64> {
         let generations = self.0.lock();
-        let Generations { older, newer, clock } = generations.as_ref()?;
+        let Generations {
+            older,
+            newer,
+            clock,
+        } = generations.as_ref()?;
         let now = clock.monotonic();
         let oldest = [older, newer]
             .into_iter()
@@ -80,7 +87,10 @@ impl Freshness {
     /// Records that a read which ends at `end` missed the page cache. The kernel loads whole pages.
     fn record_cache_miss(&self, end: u64) {
         let loaded_end = end.next_multiple_of(PAGE_BYTES as u64);
-        if self.start_position().is_some_and(|start| start < loaded_end) {
+        if self
+            .start_position()
+            .is_some_and(|start| start < loaded_end)
+        {
             self.revoke();
         }
     }
@@ -115,7 +125,8 @@ impl File for WatchedFile {
         let result = self.file.read_in_memory_at(bytes, position);
         let is_complete = result.as_ref().is_ok_and(|count| *count == bytes.len());
         if !is_complete {
-            self.freshness.record_cache_miss(position + bytes.len() as u64);
+            self.freshness
+                .record_cache_miss(position + bytes.len() as u64);
         }
         result
     }

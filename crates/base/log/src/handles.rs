@@ -35,7 +35,10 @@ pub(crate) struct UnsyncedFile {
 
 impl From<Arc<dyn File>> for UnsyncedFile {
     fn from(file: Arc<dyn File>) -> UnsyncedFile {
-        UnsyncedFile { file, _permit: None }
+        UnsyncedFile {
+            file,
+            _permit: None,
+        }
     }
 }
 
@@ -52,7 +55,8 @@ impl FileHandleBudget {
 
     /// Sets the number of log directories in this process. They share the limit on open files.
     pub fn set_log_dir_count(&self, log_dirs: usize) {
-        self.other_log_dirs.store(log_dirs.saturating_sub(1), Ordering::Relaxed);
+        self.other_log_dirs
+            .store(log_dirs.saturating_sub(1), Ordering::Relaxed);
     }
 
     /// The maximum number of open logs.
@@ -64,7 +68,11 @@ impl FileHandleBudget {
     pub fn try_keep_open(&self, file: Arc<dyn File>, disk: &dyn Disk) -> Option<UnsyncedFile> {
         let counter = self.sealed_file_counter.clone();
         // Two references are not other files: the field itself and this clone.
-        (Arc::strong_count(&counter) <= 2 + self.open_logs_max(disk) / SEALED_FILES_DIVISOR)
-            .then(|| UnsyncedFile { file, _permit: Some(counter) })
+        (Arc::strong_count(&counter) <= 2 + self.open_logs_max(disk) / SEALED_FILES_DIVISOR).then(
+            || UnsyncedFile {
+                file,
+                _permit: Some(counter),
+            },
+        )
     }
 }

@@ -48,7 +48,10 @@ impl SegmentIndex {
         if last_entry
             .is_none_or(|last| relative_offset > last.relative_offset && position > last.position)
         {
-            self.offsets.push(OffsetEntry { relative_offset, position });
+            self.offsets.push(OffsetEntry {
+                relative_offset,
+                position,
+            });
         }
     }
 
@@ -58,14 +61,19 @@ impl SegmentIndex {
         if last_entry.is_none_or(|last| {
             timestamp > last.timestamp && relative_offset >= last.relative_offset
         }) {
-            self.times.push(TimeEntry { timestamp, relative_offset });
+            self.times.push(TimeEntry {
+                timestamp,
+                relative_offset,
+            });
         }
     }
 
     /// The last entry at or before `relative_offset`. A walk that starts there finds the batch with that offset.
     #[must_use]
     pub fn floor_entry(&self, relative_offset: u32) -> Option<OffsetEntry> {
-        let count = self.offsets.partition_point(|entry| entry.relative_offset <= relative_offset);
+        let count = self
+            .offsets
+            .partition_point(|entry| entry.relative_offset <= relative_offset);
         self.last_of_first(count)
     }
 
@@ -79,14 +87,22 @@ impl SegmentIndex {
     }
 
     fn last_of_first(&self, count: usize) -> Option<OffsetEntry> {
-        count.checked_sub(1).and_then(|last| self.offsets.get(last)).copied()
+        count
+            .checked_sub(1)
+            .and_then(|last| self.offsets.get(last))
+            .copied()
     }
 
     /// The last entry with a lower timestamp. No batch up to the one that it names reaches `timestamp`.
     #[must_use]
     pub fn time_entry_before(&self, timestamp: Timestamp) -> Option<TimeEntry> {
-        let count = self.times.partition_point(|entry| entry.timestamp < timestamp);
-        count.checked_sub(1).and_then(|last| self.times.get(last)).copied()
+        let count = self
+            .times
+            .partition_point(|entry| entry.timestamp < timestamp);
+        count
+            .checked_sub(1)
+            .and_then(|last| self.times.get(last))
+            .copied()
     }
 
     /// Returns the contents of the `.index` and the `.timeindex` file, in that order and in Kafka's format.
@@ -137,7 +153,12 @@ impl SegmentIndex {
 /// own.
 pub(crate) fn checksum(base_offset: Offset, offsets: &[u8], times: &[u8]) -> u32 {
     let len = u64::try_from(offsets.len()).unwrap_or(u64::MAX);
-    let parts = [&base_offset.0.to_be_bytes()[..], &len.to_be_bytes(), offsets, times];
+    let parts = [
+        &base_offset.0.to_be_bytes()[..],
+        &len.to_be_bytes(),
+        offsets,
+        times,
+    ];
     records::crc::crc32c(&parts.concat())
 }
 
@@ -156,10 +177,12 @@ pub(crate) fn offset_entries(bytes: &[u8]) -> Option<impl Iterator<Item = Offset
 pub(crate) fn time_entries(bytes: &[u8]) -> Option<impl Iterator<Item = TimeEntry> + '_> {
     let (entries, rest) = bytes.as_chunks::<TIME_ENTRY_LEN>();
     rest.is_empty().then(|| {
-        entries.iter().map(|&[a, b, c, d, e, f, g, h, i, j, k, l]| TimeEntry {
-            timestamp: Timestamp(i64::from_be_bytes([a, b, c, d, e, f, g, h])),
-            relative_offset: u32::from_be_bytes([i, j, k, l]),
-        })
+        entries
+            .iter()
+            .map(|&[a, b, c, d, e, f, g, h, i, j, k, l]| TimeEntry {
+                timestamp: Timestamp(i64::from_be_bytes([a, b, c, d, e, f, g, h])),
+                relative_offset: u32::from_be_bytes([i, j, k, l]),
+            })
     })
 }
 

@@ -225,8 +225,9 @@ impl Journal {
         let valid_ends = recorded_ends.filter(|durable_end| {
             entries.is_unchanged_since(durable_end.key, durable_end.sequence)
         });
-        report.durable_ends =
-            valid_ends.map(|durable_end| (durable_end.key, durable_end.end_offset)).collect();
+        report.durable_ends = valid_ends
+            .map(|durable_end| (durable_end.key, durable_end.end_offset))
+            .collect();
 
         if !report.needs_sync {
             catalogue.journal_start = entries.next_sequence;
@@ -333,7 +334,11 @@ impl Journal {
         if pending.bytes_of(partition) + len > self.config.partition_bytes_max {
             return false;
         }
-        if !pending.fits(self.entry_bytes_max(), entry::WRITE_RECORD_HEADER_LEN + len, partition) {
+        if !pending.fits(
+            self.entry_bytes_max(),
+            entry::WRITE_RECORD_HEADER_LEN + len,
+            partition,
+        ) {
             return false;
         }
 
@@ -347,7 +352,9 @@ impl Journal {
             body.extend_from_slice(buffer);
         }
 
-        partition.appended_end.store(end_offset.0, Ordering::Release);
+        partition
+            .appended_end
+            .store(end_offset.0, Ordering::Release);
         true
     }
 
@@ -362,8 +369,12 @@ impl Journal {
             self.commit_failed_groups()?;
             let mut pending = self.pending.lock();
             for &(topic_id, partition) in chunk {
-                JournalRecord::Forget { topic_id, partition, below }
-                    .encode_into(pending.body.body_mut());
+                JournalRecord::Forget {
+                    topic_id,
+                    partition,
+                    below,
+                }
+                .encode_into(pending.body.body_mut());
             }
             pending.needs_proof = true;
             drop(pending);
@@ -377,8 +388,12 @@ impl Journal {
         let mut pending = self.pending.lock();
         for &(topic_id, partition) in partitions {
             let below = Offset::MAX;
-            JournalRecord::Forget { topic_id, partition, below }
-                .encode_into(pending.body.body_mut());
+            JournalRecord::Forget {
+                topic_id,
+                partition,
+                below,
+            }
+            .encode_into(pending.body.body_mut());
         }
         pending.needs_proof = true;
     }
@@ -399,13 +414,20 @@ impl Journal {
             let topic_id = partition.topic_id;
             let partition_index = partition.index;
             let below = Offset::MAX;
-            JournalRecord::Forget { topic_id, partition: partition_index, below }
-                .encode_into(pending.body.body_mut());
+            JournalRecord::Forget {
+                topic_id,
+                partition: partition_index,
+                below,
+            }
+            .encode_into(pending.body.body_mut());
             // Replay must not apply the forget record without the offsets. With the partition's definition in the same entry, they can be read even if earlier entries are damaged.
             partition.definition().encode_into(pending.body.body_mut());
         }
-        JournalRecord::Marks { log_id: partition.log_id, offsets }
-            .encode_into(pending.body.body_mut());
+        JournalRecord::Marks {
+            log_id: partition.log_id,
+            offsets,
+        }
+        .encode_into(pending.body.body_mut());
     }
 
     /// The most bytes of batches and definitions in one entry.
@@ -425,12 +447,16 @@ impl Journal {
         queue_offsets: impl Fn(&[TopicIdPartition]),
     ) -> Result<(), LogError> {
         // If another thread is already doing this, there is nothing to add.
-        let Some(mut state) = self.proofs.state.try_lock() else { return Ok(()) };
+        let Some(mut state) = self.proofs.state.try_lock() else {
+            return Ok(());
+        };
         if state.is_stopped || self.fatal_error.get().is_some() {
             return Ok(());
         }
 
-        let Some(covered_syncs) = self.proofs.check_due(&mut state) else { return Ok(()) };
+        let Some(covered_syncs) = self.proofs.check_due(&mut state) else {
+            return Ok(());
+        };
         let partitions = self.proofs.take_unproven_partitions();
         if let Err(error) = self.commit_proof_entries(&partitions, queue_offsets) {
             // The next call tries these partitions again.
@@ -536,8 +562,13 @@ impl Journal {
 #[cfg(feature = "test-support")]
 pub(crate) fn build_entry(directory_id: Uuid, sequence: u64, body: &[u8]) -> Vec<u8> {
     let len = u32::try_from(HEADER_LEN + body.len()).unwrap_or(u32::MAX);
-    let header =
-        entry::EntryHeader { sequence, process_nonce: 1, len, in_flight_before: 0, directory_id };
+    let header = entry::EntryHeader {
+        sequence,
+        process_nonce: 1,
+        len,
+        in_flight_before: 0,
+        directory_id,
+    };
     let mut entry = header.encode(&[body]).to_vec();
     entry.extend(body);
     entry.resize(usize::try_from(header.padded_len()).unwrap_or(0), 0);

@@ -45,7 +45,11 @@ const RUN_ENTRIES_MAX: usize = if cfg!(test) { 60 } else { 2 << 20 };
 
 /// The segment that has `offset`, if it is not before the first.
 fn segment_for_offset(segments: &[Arc<Segment>], offset: Offset) -> Option<&Arc<Segment>> {
-    segments.get(segments.partition_point(|segment| segment.base_offset <= offset).checked_sub(1)?)
+    segments.get(
+        segments
+            .partition_point(|segment| segment.base_offset <= offset)
+            .checked_sub(1)?,
+    )
 }
 
 /// The parts of `offsets` outside of the ranges in `covered`, which are sorted by their starts.
@@ -70,9 +74,14 @@ impl Log {
         if self.config.load().key_index.is_none() {
             return self.key_index.has_files.load(Ordering::Acquire);
         }
-        self.key_index.caught_up_with.lock().as_ref().is_none_or(|(log_end, segments)| {
-            *log_end != self.log_end() || segments.as_ptr() != Arc::as_ptr(&self.segments.load())
-        })
+        self.key_index
+            .caught_up_with
+            .lock()
+            .as_ref()
+            .is_none_or(|(log_end, segments)| {
+                *log_end != self.log_end()
+                    || segments.as_ptr() != Arc::as_ptr(&self.segments.load())
+            })
     }
 
     fn hash_search_term(&self, term: &[u8]) -> u32 {
@@ -83,12 +92,19 @@ impl Log {
     /// Computes the checksum that ties a run to its topic, to the indexed headers and to the header of its last batch. Batches with the
     /// same offset and leader epoch have the same history.
     fn fingerprint(&self, headers: IndexedHeaders, last_header: &[u8; HEADER_LEN]) -> u32 {
-        crc::crc32c_parts(&[self.topic_id.as_bytes(), last_header, headers.join("\n").as_bytes()])
+        crc::crc32c_parts(&[
+            self.topic_id.as_bytes(),
+            last_header,
+            headers.join("\n").as_bytes(),
+        ])
     }
 
     /// Opens the file of the key index that covers `offsets`, and reads its header and block table.
     fn open_run(&self, offsets: &Range<Offset>) -> io::Result<(Arc<dyn File>, RunTable)> {
-        let file = self.env.disk.open(&self.dir.join(names::keys_file(offsets)), OpenMode::Read)?;
+        let file = self
+            .env
+            .disk
+            .open(&self.dir.join(names::keys_file(offsets)), OpenMode::Read)?;
         let table = RunTable::read(&*file)?;
         if table.header.offsets == *offsets {
             Ok((file, table))
@@ -100,23 +116,35 @@ impl Log {
     /// Returns the valid runs of the key index (sorted files that each cover a range of offsets) in offset order, and the segments that they were checked against. First checks the runs that are new or whose segment was replaced, and queues invalid ones for removal.
     fn validate_runs(&self, headers: IndexedHeaders) -> (Vec<IndexRun>, Arc<Vec<Arc<Segment>>>) {
         let mut runs = self.key_index.runs.lock();
-        let IndexRuns { unchecked, checked, obsolete } = &mut *runs;
+        let IndexRuns {
+            unchecked,
+            checked,
+            obsolete,
+        } = &mut *runs;
         let segments = self.segments.load_full();
         let is_stale = |run: &mut IndexRun| {
             let segment = segment_for_offset(&segments, run.header.offsets.start);
             segment.is_none_or(|segment| Arc::as_ptr(segment) != run.segment.as_ptr())
         };
-        unchecked.extend(checked.extract_if(.., is_stale).map(|run| run.header.offsets));
+        unchecked.extend(
+            checked
+                .extract_if(.., is_stale)
+                .map(|run| run.header.offsets),
+        );
 
         // A crash during a merge leaves a run and its parts. The larger one wins.
         unchecked.sort_by_key(|offsets| (offsets.start, Reverse(offsets.end)));
         for offsets in std::mem::take(unchecked) {
             let insert_index =
                 checked.partition_point(|run| run.header.offsets.end <= offsets.start);
-            let has_no_overlap =
-                checked.get(insert_index).is_none_or(|run| offsets.end <= run.header.offsets.start);
-            let run =
-                if has_no_overlap { self.check_run(headers, &segments, &offsets) } else { None };
+            let has_no_overlap = checked
+                .get(insert_index)
+                .is_none_or(|run| offsets.end <= run.header.offsets.start);
+            let run = if has_no_overlap {
+                self.check_run(headers, &segments, &offsets)
+            } else {
+                None
+            };
             match run {
                 Some(run) => checked.insert(insert_index, run),
                 None => obsolete.push(offsets),
@@ -138,14 +166,21 @@ impl Log {
         let segment_end = segment.end();
         let mut last_batch_header = [0; HEADER_LEN];
         let file = segment.file(&*self.env.disk, &self.segment_cache).ok()?;
-        file.read_exact_at(&mut last_batch_header, run_header.last_batch_position.into()).ok()?;
+        file.read_exact_at(
+            &mut last_batch_header,
+            run_header.last_batch_position.into(),
+        )
+        .ok()?;
 
         let matches_log = run_header.last_batch_position < segment_end.size
             && offsets.end <= segment_end.next_offset
             && self.fingerprint(headers, &last_batch_header) == run_header.fingerprint
             && BatchHeader::parse(&last_batch_header)
                 .is_ok_and(|batch| batch.next_offset() == offsets.end);
-        matches_log.then(|| IndexRun { header: run_header, segment: Arc::downgrade(segment) })
+        matches_log.then(|| IndexRun {
+            header: run_header,
+            segment: Arc::downgrade(segment),
+        })
     }
 }
 

@@ -218,7 +218,11 @@ impl Log {
     /// The size of all segments in bytes, without those that wait for deletion.
     #[must_use]
     pub fn size_bytes(&self) -> u64 {
-        self.segments.load().iter().map(|segment| u64::from(segment.end().size)).sum()
+        self.segments
+            .load()
+            .iter()
+            .map(|segment| u64::from(segment.end().size))
+            .sum()
     }
 
     /// The size in bytes of the segments whose base offsets are in `base_offsets`.
@@ -261,7 +265,10 @@ impl Log {
     /// The base offset of the active segment.
     #[must_use]
     pub fn active_base_offset(&self) -> Offset {
-        self.segments.load().last().map_or(Offset::ZERO, |segment| segment.base_offset)
+        self.segments
+            .load()
+            .last()
+            .map_or(Offset::ZERO, |segment| segment.base_offset)
     }
 
     /// Whether a segment is still part of the log.
@@ -308,7 +315,9 @@ impl Log {
     /// Whether a producer has ended a transaction, as far as the log remembers. If so, some offsets are markers.
     #[must_use]
     pub fn has_ended_transactions(&self) -> bool {
-        self.transactions.has_expired_markers.load(Ordering::Acquire)
+        self.transactions
+            .has_expired_markers
+            .load(Ordering::Acquire)
             || self.writer.lock().producers.has_ended_transactions()
     }
 
@@ -325,7 +334,9 @@ impl Log {
         let mut writer = self.writer.lock();
         // Their markers stay in the log, and the producer state may no longer show that.
         if writer.producers.has_ended_transactions() {
-            self.transactions.has_expired_markers.store(true, Ordering::Release);
+            self.transactions
+                .has_expired_markers
+                .store(true, Ordering::Release);
         }
         writer.producers.expire(now_ms, expiration_ms);
     }
@@ -372,7 +383,11 @@ impl Log {
         let synced_end = self.synced_end();
         let durable_end = self.durable_end();
         let recovery_point = synced_end.min(durable_end);
-        CheckpointOffsets { log_start: self.log_start(), recovery_point, durable_end }
+        CheckpointOffsets {
+            log_start: self.log_start(),
+            recovery_point,
+            durable_end,
+        }
     }
 
     /// Builds the log's entry for the catalogue, the file with the state of all partitions in the log directory. `clean_close` is `None` while the log is open.
@@ -397,7 +412,8 @@ impl Log {
 
     /// Sets the checksum of the active segment's durable index files. `None` if there are none.
     pub(crate) fn set_index_checksum(&self, checksum: Option<u32>) {
-        self.index_checksum.store(pack_index_checksum(checksum), Ordering::Release);
+        self.index_checksum
+            .store(pack_index_checksum(checksum), Ordering::Release);
     }
 
     /// Whether the log must not be closed as idle: it was used since the last call, or has work to do such as retention. Resets the record of its last use.
@@ -460,7 +476,10 @@ impl Log {
             segment.update_dir_path(dir);
         }
         let pending_deletions = self.pending_deletions.lock();
-        for (segment, _) in pending_deletions.iter().flat_map(|deleted| &deleted.segments) {
+        for (segment, _) in pending_deletions
+            .iter()
+            .flat_map(|deleted| &deleted.segments)
+        {
             segment.update_dir_path(dir);
         }
     }
@@ -522,7 +541,9 @@ impl Log {
     /// Whether the disk has space for `bytes` that a coordinator writes for itself.
     #[must_use]
     pub fn has_disk_space(&self, bytes: u64) -> bool {
-        self.free_space.as_ref().is_none_or(|free_space| free_space.has_internal_space(bytes))
+        self.free_space
+            .as_ref()
+            .is_none_or(|free_space| free_space.has_internal_space(bytes))
     }
 
     /// Whether the disk has space for `bytes` that a coordinator writes on behalf of a client.
@@ -554,11 +575,16 @@ impl Log {
 
 /// Renames a partition directory to a unique name that ends with `-delete`, which marks it for deletion. Returns the new path.
 pub(crate) fn rename_for_deletion(env: &Env, dir: &Path) -> Result<PathBuf, LogError> {
-    let name = dir.file_name().map(|name| name.to_string_lossy()).unwrap_or_default();
+    let name = dir
+        .file_name()
+        .map(|name| name.to_string_lossy())
+        .unwrap_or_default();
     let unique = Uuid::from_bytes(env.random.id()).simple();
     let unique = unique.to_string();
     let renamed_dir = dir.with_file_name(names::renamed_dir(&name, &unique, names::DELETED_DIR));
-    env.disk.rename(dir, &renamed_dir).map_err(|error| LogError::io(dir, "rename", error))?;
+    env.disk
+        .rename(dir, &renamed_dir)
+        .map_err(|error| LogError::io(dir, "rename", error))?;
     Ok(renamed_dir)
 }
 

@@ -251,9 +251,10 @@ impl LogDir {
         let opened = Log::open_with(&self.env, &dir, topic_id, config.clone(), open_state());
         let opened = match opened {
             // A crash interrupted the deletion of an earlier topic, or the metadata is wrong.
-            Err(LogError::TopicIdMismatch { found: other_topic_id, .. })
-                if !self.is_open((other_topic_id, partition)) =>
-            {
+            Err(LogError::TopicIdMismatch {
+                found: other_topic_id,
+                ..
+            }) if !self.is_open((other_topic_id, partition)) => {
                 let stray_dir = self.rename_as_stray(&dir, (other_topic_id, partition))?;
                 tracing::error!(
                     topic, partition, of = names::format_id(other_topic_id),
@@ -287,7 +288,12 @@ impl LogDir {
     /// All open logs.
     #[must_use]
     pub fn open_logs(&self) -> Vec<Arc<Log>> {
-        self.logs.lock().open.values().map(|(_, log)| log.clone()).collect()
+        self.logs
+            .lock()
+            .open
+            .values()
+            .map(|(_, log)| log.clone())
+            .collect()
     }
 
     pub(crate) fn disk(&self) -> &dyn Disk {
@@ -295,18 +301,29 @@ impl LogDir {
     }
 
     fn open_logs_with_keys(&self) -> Vec<(TopicIdPartition, Arc<Log>)> {
-        self.logs.lock().open.iter().map(|(key, (_, log))| (*key, log.clone())).collect()
+        self.logs
+            .lock()
+            .open
+            .iter()
+            .map(|(key, (_, log))| (*key, log.clone()))
+            .collect()
     }
 
     /// Renames the directory of the partition `key` to end with `-stray`, so that another topic of the same name can use the name. Returns the new path. Nothing in it is deleted or read again.
     fn rename_as_stray(&self, dir: &Path, key: TopicIdPartition) -> Result<PathBuf, LogError> {
         let disk = &*self.env.disk;
-        let name = dir.file_name().map(|name| name.to_string_lossy()).unwrap_or_default();
+        let name = dir
+            .file_name()
+            .map(|name| name.to_string_lossy())
+            .unwrap_or_default();
         let unique = names::format_id(Uuid::from_bytes(self.env.random.id()));
-        let stray_dir = self.path.join(names::renamed_dir(&name, &unique, names::STRAY_DIR));
+        let stray_dir = self
+            .path
+            .join(names::renamed_dir(&name, &unique, names::STRAY_DIR));
         // First, so that a replay of the write-ahead journal after a crash does not create the directory again.
         self.journal.forget_segments(&[key], Offset::MAX)?;
-        disk.rename(dir, &stray_dir).map_err(|error| LogError::io(dir, "rename", error))?;
+        disk.rename(dir, &stray_dir)
+            .map_err(|error| LogError::io(dir, "rename", error))?;
         files::sync_dir(disk, &self.path)?;
         self.logs.lock().catalogue.remove(key);
         Ok(stray_dir)
@@ -378,11 +395,15 @@ impl LogDir {
     /// Removes closed logs from the table of open logs, and stores their state in the in-memory catalogue, from which they are opened again. Deleted logs get no entry.
     fn move_to_catalogue(&self, closed_logs: &[(TopicIdPartition, Arc<Log>)]) {
         // This may read from the disk, so it comes before the lock.
-        let clean_closes: Vec<Option<CleanClose>> =
-            closed_logs.iter().map(|(_, log)| log.clean_close_state()).collect();
+        let clean_closes: Vec<Option<CleanClose>> = closed_logs
+            .iter()
+            .map(|(_, log)| log.clean_close_state())
+            .collect();
         let mut logs = self.logs.lock();
         for ((key, log), clean_close) in closed_logs.iter().zip(clean_closes) {
-            let Some((topic, _)) = logs.open.remove(key) else { continue };
+            let Some((topic, _)) = logs.open.remove(key) else {
+                continue;
+            };
             if !log.is_deleted() {
                 *logs.catalogue.entry(*key, &topic) = log.catalogue_entry(clean_close);
             }
@@ -456,7 +477,10 @@ struct UnwrittenPartitions {
 
 impl UnwrittenPartitions {
     pub fn new(partitions: BTreeSet<TopicIdPartition>) -> UnwrittenPartitions {
-        UnwrittenPartitions { partitions, free_bytes_at_failure: 0 }
+        UnwrittenPartitions {
+            partitions,
+            free_bytes_at_failure: 0,
+        }
     }
 }
 
@@ -470,7 +494,12 @@ impl LogDir {
     /// The high watermark that was last saved for a partition.
     #[must_use]
     pub fn saved_high_watermark(&self, topic_id: Uuid, partition: i32) -> Offset {
-        self.watermarks.lock().offsets.get(&(topic_id, partition)).copied().unwrap_or_default()
+        self.watermarks
+            .lock()
+            .offsets
+            .get(&(topic_id, partition))
+            .copied()
+            .unwrap_or_default()
     }
 
     /// Applies `update` to the saved high watermarks, and writes the file durably if they differ afterwards. Other callers wait meanwhile, so a value that `update` reads never replaces a newer one.
@@ -483,7 +512,11 @@ impl LogDir {
         update(&mut updated);
         if updated != *self.watermarks.lock() {
             self.ensure_not_fenced()?;
-            files::replace(&*self.env.disk, &self.path.join(WATERMARKS_FILE), &updated.encode())?;
+            files::replace(
+                &*self.env.disk,
+                &self.path.join(WATERMARKS_FILE),
+                &updated.encode(),
+            )?;
             *self.watermarks.lock() = updated;
         }
         Ok(())

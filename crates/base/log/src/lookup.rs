@@ -33,12 +33,16 @@ impl Log {
     /// Whether `offset` lies in a gap between two batches, such as compaction leaves. Damaged (quarantined) offsets are no gap. May wait for the disk.
     pub fn is_in_gap(&self, offset: Offset) -> Result<bool, LogError> {
         let segments = self.segments.load_full();
-        let segment = segments.iter().find(|segment| segment.end().next_offset > offset);
+        let segment = segments
+            .iter()
+            .find(|segment| segment.end().next_offset > offset);
         let is_damaged = self
             .damaged_ranges()
             .iter()
             .any(|range| (range.start_offset..range.end_offset).contains(&offset));
-        let Some(segment) = segment.filter(|_| !is_damaged) else { return Ok(false) };
+        let Some(segment) = segment.filter(|_| !is_damaged) else {
+            return Ok(false);
+        };
 
         let next_header = self.queue_scrub_on_damage(segment.header_at(
             &*self.env.disk,
@@ -106,13 +110,17 @@ impl Log {
             };
 
             if let Some(max) = max
-                && best.as_ref().is_none_or(|(best_max, _)| max.timestamp > best_max.timestamp)
+                && best
+                    .as_ref()
+                    .is_none_or(|(best_max, _)| max.timestamp > best_max.timestamp)
             {
                 best = Some((max, segment.clone()));
             }
         }
 
-        let Some((max, segment)) = best else { return Ok(None) };
+        let Some((max, segment)) = best else {
+            return Ok(None);
+        };
         self.find_in_segment(
             &segment,
             log_start,
@@ -121,7 +129,11 @@ impl Log {
             |timestamp| timestamp == max.timestamp,
             // If the segment begins before the log start, the entries of the time index may hold
             // higher timestamps from before the log start.
-            if segment.base_offset >= log_start { max.timestamp } else { Timestamp::NONE },
+            if segment.base_offset >= log_start {
+                max.timestamp
+            } else {
+                Timestamp::NONE
+            },
         )
     }
 
@@ -157,11 +169,19 @@ impl Log {
                     timestamp = timestamp.max(time);
                     false
                 };
-                self.find_in_range(segment, log_start..header.next_offset(), |_| true, track_max)?;
+                self.find_in_range(
+                    segment,
+                    log_start..header.next_offset(),
+                    |_| true,
+                    track_max,
+                )?;
             }
 
             if timestamp.is_some() && best.is_none_or(|best| timestamp > best.timestamp) {
-                best = Some(MaxTimestamp { timestamp, offset: header.last_offset() });
+                best = Some(MaxTimestamp {
+                    timestamp,
+                    offset: header.last_offset(),
+                });
             }
         }
         Ok(best)
@@ -218,8 +238,9 @@ impl Log {
                 Err(ReadError::Storage(error)) => return Err(error),
             };
 
-            let bytes =
-                slice.load().map_err(|error| LogError::io(&segment.path(), "read", error))?;
+            let bytes = slice
+                .load()
+                .map_err(|error| LogError::io(&segment.path(), "read", error))?;
             for batch in batches(&bytes).flatten() {
                 if batch.header.base_offset >= offsets.end {
                     return Ok(None);
@@ -261,7 +282,11 @@ impl Log {
             let timestamp = record.timestamp(header);
             if is_match(offset, timestamp) {
                 let leader_epoch = known_epoch(header.leader_epoch);
-                return Ok(Some(TimestampAndOffset { timestamp, offset, leader_epoch }));
+                return Ok(Some(TimestampAndOffset {
+                    timestamp,
+                    offset,
+                    leader_epoch,
+                }));
             }
         }
         Ok(None)

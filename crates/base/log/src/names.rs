@@ -63,8 +63,12 @@ pub fn parse_segment_file(name: &str) -> Option<(Offset, &str)> {
 
 /// The offsets in the names of all files with this extension.
 pub(crate) fn file_offsets(entries: &[DirEntry], extension: &str) -> impl Iterator<Item = Offset> {
-    let parsed = entries.iter().filter_map(|entry| parse_segment_file(&entry.name));
-    parsed.filter(move |(_, file_extension)| *file_extension == extension).map(|(offset, _)| offset)
+    let parsed = entries
+        .iter()
+        .filter_map(|entry| parse_segment_file(&entry.name));
+    parsed
+        .filter(move |(_, file_extension)| *file_extension == extension)
+        .map(|(offset, _)| offset)
 }
 
 /// The name of the run of the index of keys that covers these offsets.
@@ -109,7 +113,10 @@ const NAME_MAX: usize = 255;
 #[must_use]
 pub fn renamed_dir(name: &str, unique: &str, suffix: &str) -> String {
     let suffix = format!(".{unique}{suffix}");
-    let name: String = name.chars().take(NAME_MAX.saturating_sub(suffix.len())).collect();
+    let name: String = name
+        .chars()
+        .take(NAME_MAX.saturating_sub(suffix.len()))
+        .collect();
     format!("{name}{suffix}")
 }
 
@@ -132,7 +139,9 @@ pub fn format_id(id: Uuid) -> String {
 
 fn base64_char(bits: u128) -> char {
     let index = usize::try_from(bits & 63).unwrap_or(0);
-    BASE64_ALPHABET.get(index).map_or('A', |&byte| char::from(byte))
+    BASE64_ALPHABET
+        .get(index)
+        .map_or('A', |&byte| char::from(byte))
 }
 
 /// Parses an id in Kafka's text form: 22 characters of URL-safe base64 without padding. The last character holds only 2 bits, and its other 4 must be zero.

@@ -34,12 +34,17 @@ pub(crate) fn is_cached(file: &dyn File, position: u64, len: usize) -> bool {
 fn probe_positions(position: u64, len: usize) -> impl Iterator<Item = u64> {
     static CALL_COUNT: AtomicUsize = AtomicUsize::new(0);
     let call_index = CALL_COUNT.fetch_add(1, Ordering::Relaxed);
-    (0..len).step_by(PROBE_STRIDE).enumerate().map(move |(stride_index, stride_start)| {
-        let page =
-            call_index.wrapping_add(stride_index).wrapping_mul(PAGES_SKIPPED) % PAGES_IN_STRIDE;
-        let stride_end = len.min(stride_start + PROBE_STRIDE);
-        position + (stride_end - 1).min(stride_start + page * PAGE_BYTES) as u64
-    })
+    (0..len)
+        .step_by(PROBE_STRIDE)
+        .enumerate()
+        .map(move |(stride_index, stride_start)| {
+            let page = call_index
+                .wrapping_add(stride_index)
+                .wrapping_mul(PAGES_SKIPPED)
+                % PAGES_IN_STRIDE;
+            let stride_end = len.min(stride_start + PROBE_STRIDE);
+            position + (stride_end - 1).min(stride_start + page * PAGE_BYTES) as u64
+        })
 }
 
 /// Reads `len` bytes at `position` past the page cache. This is for readers that read a lot and
@@ -56,8 +61,9 @@ pub(crate) fn read_uncached(file: &dyn File, position: u64, len: usize) -> io::R
     while bytes_read < leading_bytes + len {
         // One page more, so that a mebibyte that begins inside a page takes a single read.
         let step_end = aligned_len.min(bytes_read + STEP_BYTES + PAGE_BYTES);
-        let step =
-            memory.get_mut(buffer_start + bytes_read..buffer_start + step_end).unwrap_or_default();
+        let step = memory
+            .get_mut(buffer_start + bytes_read..buffer_start + step_end)
+            .unwrap_or_default();
         match file.read_uncached(step, aligned_position + bytes_read as u64) {
             Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
             Ok(count) => bytes_read += count,
@@ -133,7 +139,10 @@ mod tests {
         // Other tests move the probed page too, so this takes more than one round.
         let probed = (0..20 * PAGES_IN_STRIDE).flat_map(|_| probe_positions(0, LEN));
         let mut seen: Vec<u64> = probed.map(|at| at / PAGE_BYTES as u64).collect();
-        assert_eq!(seen.len(), 20 * PAGES_IN_STRIDE * LEN.div_ceil(PROBE_STRIDE));
+        assert_eq!(
+            seen.len(),
+            20 * PAGES_IN_STRIDE * LEN.div_ceil(PROBE_STRIDE)
+        );
         seen.sort_unstable();
         seen.dedup();
         let all = LEN / PAGE_BYTES;

@@ -124,13 +124,17 @@ impl ProducerStates {
     pub(crate) fn enter_era(&mut self, epoch: LeaderEpoch) {
         if epoch.era() > self.era {
             self.era = epoch.era();
-            self.by_id.retain(|id, producer| id.is_reserved() || producer.txn_start.is_some());
+            self.by_id
+                .retain(|id, producer| id.is_reserved() || producer.txn_start.is_some());
         }
     }
 
     pub(crate) fn begins_transaction(&self, header: &BatchHeader) -> bool {
         header.attributes.is_transactional()
-            && header.producer_id.and_then(|id| self.by_id.get(&id)?.txn_start).is_none()
+            && header
+                .producer_id
+                .and_then(|id| self.by_id.get(&id)?.txn_start)
+                .is_none()
     }
 
     /// Checks a data batch against its producer's state, without changing that: its producer epoch, its transaction and, for a client, its sequence numbers. Recognizes a retry of one of the last five batches as a duplicate.
@@ -139,7 +143,9 @@ impl ProducerStates {
         header: &BatchHeader,
         origin: AppendOrigin,
     ) -> Result<SequenceCheck, AppendError> {
-        let Some(producer_id) = header.producer_id else { return Ok(SequenceCheck::New) };
+        let Some(producer_id) = header.producer_id else {
+            return Ok(SequenceCheck::New);
+        };
         let epoch = header.producer_epoch;
         let first_sequence = header.base_sequence;
         let out_of_order = |expected_sequence| {
@@ -156,7 +162,9 @@ impl ProducerStates {
             // sequence number, unless it must be 0: then an earlier batch is still on its way.
             self.check_transaction(None, header, origin)?;
             let must_start_at_zero = origin.is_client()
-                && origin.verification().is_some_and(VerificationGuard::begins_epoch);
+                && origin
+                    .verification()
+                    .is_some_and(VerificationGuard::begins_epoch);
             return if must_start_at_zero && first_sequence != 0 {
                 out_of_order(0)
             } else {
@@ -173,7 +181,11 @@ impl ProducerStates {
         let last_sequence = header.last_sequence();
         if epoch > producer.epoch {
             self.check_transaction(Some(producer), header, origin)?;
-            return if first_sequence == 0 { Ok(SequenceCheck::New) } else { out_of_order(0) };
+            return if first_sequence == 0 {
+                Ok(SequenceCheck::New)
+            } else {
+                out_of_order(0)
+            };
         }
 
         let original = producer.batches.iter().find(|batch| {
@@ -184,8 +196,10 @@ impl ProducerStates {
         }
 
         self.check_transaction(Some(producer), header, origin)?;
-        let expected_sequence =
-            producer.batches.back().map_or(0, |batch| sequence::add(batch.last_sequence, 1));
+        let expected_sequence = producer
+            .batches
+            .back()
+            .map_or(0, |batch| sequence::add(batch.last_sequence, 1));
         if first_sequence == expected_sequence {
             Ok(SequenceCheck::New)
         } else {
@@ -206,15 +220,18 @@ impl ProducerStates {
             self.track_idempotency_key(producer_id);
         }
 
-        let producer = self.by_id.entry(producer_id).or_insert_with(|| ProducerState {
-            epoch: header.producer_epoch,
-            batches: VecDeque::new(),
-            last_timestamp: Timestamp::NONE,
-            last_seen_ms: now_ms,
-            coordinator_epoch: None,
-            txn_start: None,
-            last_marker_tick: 0,
-        });
+        let producer = self
+            .by_id
+            .entry(producer_id)
+            .or_insert_with(|| ProducerState {
+                epoch: header.producer_epoch,
+                batches: VecDeque::new(),
+                last_timestamp: Timestamp::NONE,
+                last_seen_ms: now_ms,
+                coordinator_epoch: None,
+                txn_start: None,
+                last_marker_tick: 0,
+            });
         if producer.epoch != header.producer_epoch {
             producer.epoch = header.producer_epoch;
             producer.batches.clear();
@@ -236,7 +253,9 @@ impl ProducerStates {
             if producer.batches.len() == BATCHES_REMEMBERED {
                 producer.batches.pop_front();
             }
-            producer.batches.push_back(ProducedBatch::from_header(header));
+            producer
+                .batches
+                .push_back(ProducedBatch::from_header(header));
         }
         begins_transaction.then_some(TransactionChange::Began(header.base_offset, producer_id))
     }
@@ -248,7 +267,8 @@ impl ProducerStates {
             producer.txn_start.is_some()
                 || now_ms.saturating_sub(producer.last_seen_ms) < idle_ms_max
         });
-        self.idempotency_key_ids.retain(|id| self.by_id.contains_key(id));
+        self.idempotency_key_ids
+            .retain(|id| self.by_id.contains_key(id));
     }
 
     /// Remembers the producer id that stands for a new idempotency key, with which the broker deduplicates one batch. At the limit, first forgets the oldest key's producer, unless it has an open transaction.
@@ -257,7 +277,10 @@ impl ProducerStates {
         if self.idempotency_key_ids.len() >= IDEMPOTENCY_KEYS_MAX {
             let oldest = self.idempotency_key_ids.pop_front();
             if let Some(oldest) = oldest
-                && self.by_id.get(&oldest).is_some_and(|producer| producer.txn_start.is_none())
+                && self
+                    .by_id
+                    .get(&oldest)
+                    .is_some_and(|producer| producer.txn_start.is_none())
             {
                 self.by_id.remove(&oldest);
             }
@@ -281,7 +304,9 @@ impl ProducerStates {
 
     /// See [`Log::open_transaction`](crate::Log::open_transaction).
     pub(crate) fn open_transaction(&self, id: ProducerId) -> Option<(ProducerEpoch, Offset)> {
-        self.by_id.get(&id).and_then(|producer| Some((producer.epoch, producer.txn_start?)))
+        self.by_id
+            .get(&id)
+            .and_then(|producer| Some((producer.epoch, producer.txn_start?)))
     }
 
     /// The oldest of the few batches that are remembered of a producer. `None` if it is unknown, or has another epoch.
@@ -290,7 +315,12 @@ impl ProducerStates {
         id: ProducerId,
         epoch: ProducerEpoch,
     ) -> Option<ProducedBatch> {
-        self.by_id.get(&id).filter(|producer| producer.epoch == epoch)?.batches.front().copied()
+        self.by_id
+            .get(&id)
+            .filter(|producer| producer.epoch == epoch)?
+            .batches
+            .front()
+            .copied()
     }
 
     /// The remembered batches of a producer, oldest first.
@@ -307,9 +337,13 @@ impl ProducerStates {
         committed_end: Offset,
     ) -> BTreeMap<ProducerId, (ProducerEpoch, Option<Offset>)> {
         let last_offset_of = |producer: &ProducerState| {
-            let last_committed =
-                producer.batches.iter().rfind(|batch| batch.last_offset < committed_end);
-            last_committed.or(producer.batches.back()).map(|batch| batch.last_offset)
+            let last_committed = producer
+                .batches
+                .iter()
+                .rfind(|batch| batch.last_offset < committed_end);
+            last_committed
+                .or(producer.batches.back())
+                .map(|batch| batch.last_offset)
         };
         self.by_id
             .iter()
@@ -339,7 +373,9 @@ impl ProducerStates {
 
     /// Whether any producer has ended a transaction.
     pub(crate) fn has_ended_transactions(&self) -> bool {
-        self.by_id.values().any(|producer| producer.coordinator_epoch.is_some())
+        self.by_id
+            .values()
+            .any(|producer| producer.coordinator_epoch.is_some())
     }
 
     /// Whether the broker has begun or ended a transaction of its own, which it does under a reserved producer id for clients of other protocols.
@@ -352,7 +388,9 @@ impl ProducerStates {
 
     /// The first offset and the producer of each open transaction.
     pub(crate) fn open_transactions(&self) -> impl Iterator<Item = (Offset, ProducerId)> + '_ {
-        self.by_id.iter().filter_map(|(id, producer)| Some((producer.txn_start?, *id)))
+        self.by_id
+            .iter()
+            .filter_map(|(id, producer)| Some((producer.txn_start?, *id)))
     }
 
     /// Encodes Kafka's producer snapshot file, version 1, with two additions. An entry with a special id has the *era*, which rises when a mirror of another cluster is promoted. The earlier batches of each producer follow where Kafka does not read.
@@ -363,7 +401,13 @@ impl ProducerStates {
         let entry_count = self.by_id.len() + usize::from(has_era);
         body.extend_from_slice(&to_i32_count(entry_count).to_be_bytes());
         if has_era {
-            body.extend(ERA_ENTRY_ID.0.to_be_bytes().into_iter().chain(self.era.to_be_bytes()));
+            body.extend(
+                ERA_ENTRY_ID
+                    .0
+                    .to_be_bytes()
+                    .into_iter()
+                    .chain(self.era.to_be_bytes()),
+            );
             // All fields after the id and the epoch are -1.
             body.extend([0xFF; ENTRY_LEN - 10]);
         }
@@ -374,19 +418,28 @@ impl ProducerStates {
             body.extend_from_slice(&producer.epoch.0.to_be_bytes());
             let no_offset = -1_i64;
             body.extend_from_slice(
-                &last_batch.map_or(-1, |last_batch| last_batch.last_sequence).to_be_bytes(),
+                &last_batch
+                    .map_or(-1, |last_batch| last_batch.last_sequence)
+                    .to_be_bytes(),
             );
             body.extend_from_slice(
-                &last_batch.map_or(no_offset, |last_batch| last_batch.last_offset.0).to_be_bytes(),
+                &last_batch
+                    .map_or(no_offset, |last_batch| last_batch.last_offset.0)
+                    .to_be_bytes(),
             );
             body.extend_from_slice(
-                &last_batch.map_or(0, ProducedBatch::offset_delta).to_be_bytes(),
+                &last_batch
+                    .map_or(0, ProducedBatch::offset_delta)
+                    .to_be_bytes(),
             );
             body.extend_from_slice(&producer.last_timestamp.0.to_be_bytes());
             let coordinator_epoch = producer.coordinator_epoch.unwrap_or(-1);
             body.extend_from_slice(&coordinator_epoch.to_be_bytes());
             body.extend_from_slice(
-                &producer.txn_start.map_or(no_offset, |start| start.0).to_be_bytes(),
+                &producer
+                    .txn_start
+                    .map_or(no_offset, |start| start.0)
+                    .to_be_bytes(),
             );
         }
 
@@ -400,7 +453,10 @@ impl ProducerStates {
 
     /// Appends to a producer snapshot the batches before each producer's last one. Kafka's format has only the last, but five can be in flight and must be recognized as duplicates after a restart. Appends nothing if there are none.
     fn encode_earlier_batches(&self, body: &mut Vec<u8>) {
-        let producers = self.by_id.iter().filter(|(_, producer)| producer.batches.len() > 1);
+        let producers = self
+            .by_id
+            .iter()
+            .filter(|(_, producer)| producer.batches.len() > 1);
         let mut has_written_magic = false;
         for (id, producer) in producers {
             if !has_written_magic {
@@ -469,12 +525,19 @@ impl ProducerStates {
         }
 
         // A special entry has the era, which rises when a mirror of another cluster is promoted, in place of its epoch.
-        let era = by_id.remove(&ERA_ENTRY_ID).map_or(0, |era_entry| era_entry.epoch.0.max(0));
+        let era = by_id
+            .remove(&ERA_ENTRY_ID)
+            .map_or(0, |era_entry| era_entry.epoch.0.max(0));
         // The ids that stand for idempotency keys are evicted oldest first, so their order is restored from their offsets.
-        let mut idempotency_key_ids: Vec<_> =
-            by_id.keys().copied().filter(|id| id.is_idempotency_key()).collect();
+        let mut idempotency_key_ids: Vec<_> = by_id
+            .keys()
+            .copied()
+            .filter(|id| id.is_idempotency_key())
+            .collect();
         idempotency_key_ids.sort_by_cached_key(|id| {
-            by_id.get(id).and_then(|producer| Some(producer.batches.front()?.last_offset))
+            by_id
+                .get(id)
+                .and_then(|producer| Some(producer.batches.front()?.last_offset))
         });
 
         let mut producers = ProducerStates {
@@ -497,11 +560,17 @@ impl ProducerStates {
         while !input.is_empty() {
             let id = ProducerId(i64::from_be_bytes(take_bytes(&mut input)?));
             let earlier_count = i32::from_be_bytes(take_bytes(&mut input)?);
-            let producer = self.by_id.get_mut(&id).ok_or(SnapshotError::TrailingBytes)?;
+            let producer = self
+                .by_id
+                .get_mut(&id)
+                .ok_or(SnapshotError::TrailingBytes)?;
 
             // A producer with earlier batches must also have a last one, and all of them have
             // sequence numbers.
-            let last_batch = producer.batches.pop_back().ok_or(SnapshotError::TrailingBytes)?;
+            let last_batch = producer
+                .batches
+                .pop_back()
+                .ok_or(SnapshotError::TrailingBytes)?;
             for _ in 0..earlier_count {
                 let batch = ProducedBatch {
                     first_sequence: i32::from_be_bytes(take_bytes(&mut input)?),
@@ -554,7 +623,9 @@ pub enum SnapshotError {
 }
 
 fn take_bytes<const N: usize>(input: &mut &[u8]) -> Result<[u8; N], SnapshotError> {
-    let (bytes, rest) = input.split_first_chunk::<N>().ok_or(SnapshotError::Truncated)?;
+    let (bytes, rest) = input
+        .split_first_chunk::<N>()
+        .ok_or(SnapshotError::Truncated)?;
     *input = rest;
     Ok(*bytes)
 }

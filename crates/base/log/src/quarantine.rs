@@ -32,7 +32,13 @@ impl DamagedRange {
         segment_base_offset: Offset,
         detected_at_ms: i64,
     ) -> DamagedRange {
-        let DamagedPart { position, end_position, start_offset, end_offset, what } = part;
+        let DamagedPart {
+            position,
+            end_position,
+            start_offset,
+            end_offset,
+            what,
+        } = part;
         DamagedRange {
             segment_base_offset,
             position,
@@ -62,7 +68,9 @@ impl Quarantine {
 
     /// The range that contains `offset`.
     pub fn range_at(&self, offset: Offset) -> Option<&DamagedRange> {
-        self.ranges.iter().find(|range| range.start_offset <= offset && offset < range.end_offset)
+        self.ranges
+            .iter()
+            .find(|range| range.start_offset <= offset && offset < range.end_offset)
     }
 
     /// The start of the next damaged range after `offset`. Reading can continue up to there.
@@ -73,8 +81,10 @@ impl Quarantine {
 
     /// The damaged or missing parts of the file of the segment with this base offset, which reads skip. `None` if it has none.
     pub fn damaged_regions(&self, base_offset: Offset) -> Option<Vec<DamagedRegion>> {
-        let segment_ranges =
-            self.ranges.iter().filter(|range| range.segment_base_offset == base_offset);
+        let segment_ranges = self
+            .ranges
+            .iter()
+            .filter(|range| range.segment_base_offset == base_offset);
         let to_region = |range: &DamagedRange| DamagedRegion {
             position: range.position,
             end_position: range.end_position,
@@ -112,10 +122,16 @@ impl Quarantine {
             is_disjoint
         });
 
-        let sort_key =
-            |range: &DamagedRange| (range.start_offset, range.segment_base_offset, range.position);
-        let insert_index =
-            self.ranges.partition_point(|existing| sort_key(existing) < sort_key(&merged));
+        let sort_key = |range: &DamagedRange| {
+            (
+                range.start_offset,
+                range.segment_base_offset,
+                range.position,
+            )
+        };
+        let insert_index = self
+            .ranges
+            .partition_point(|existing| sort_key(existing) < sort_key(&merged));
         self.ranges.insert(insert_index, merged);
         self.ranges.get(insert_index)
     }
@@ -169,7 +185,9 @@ impl Quarantine {
         }
 
         let count: usize = lines.next()?.parse().ok()?;
-        let ranges = lines.map(parse_line).collect::<Option<Vec<DamagedRange>>>()?;
+        let ranges = lines
+            .map(parse_line)
+            .collect::<Option<Vec<DamagedRange>>>()?;
         (ranges.len() == count).then_some(Quarantine { ranges })
     }
 

@@ -107,7 +107,11 @@ impl Log {
         let log_end = self.log_end();
         let log_start = self.log_start();
         if from < log_start || from > log_end {
-            return Err(ReadError::OutOfRange { from, log_start, log_end });
+            return Err(ReadError::OutOfRange {
+                from,
+                log_start,
+                log_end,
+            });
         }
 
         let end = limits.end_offset.min(log_end);
@@ -115,13 +119,20 @@ impl Log {
             return Ok(LogSlice::empty(from));
         }
 
-        let limits = ReadLimits { end_offset: self.undamaged_end(from, end)?, ..limits };
+        let limits = ReadLimits {
+            end_offset: self.undamaged_end(from, end)?,
+            ..limits
+        };
         loop {
             let segments = self.segments.load();
             // Retention raises the start before it drops segments. A list without `from` would look like a gap.
             let log_start = self.log_start();
             if from < log_start {
-                return Err(ReadError::OutOfRange { from, log_start, log_end });
+                return Err(ReadError::OutOfRange {
+                    from,
+                    log_start,
+                    log_end,
+                });
             }
 
             let result = self.read_segments(&segments, from, limits);
@@ -143,8 +154,9 @@ impl Log {
         limits: ReadLimits,
     ) -> Result<LogSlice, LogError> {
         let mut slice = LogSlice::empty(from);
-        let first_index =
-            segments.partition_point(|segment| segment.base_offset <= from).saturating_sub(1);
+        let first_index = segments
+            .partition_point(|segment| segment.base_offset <= from)
+            .saturating_sub(1);
         for segment in segments.get(first_index..).unwrap_or_default() {
             if segment.base_offset >= limits.end_offset {
                 break;
@@ -158,8 +170,12 @@ impl Log {
             }
 
             let bytes_so_far = slice.len();
-            let limits =
-                ReadLimits { bytes_max: remaining_bytes, min_one_batch, bytes_so_far, ..limits };
+            let limits = ReadLimits {
+                bytes_max: remaining_bytes,
+                min_one_batch,
+                bytes_so_far,
+                ..limits
+            };
             let segment_read = match self.read_segment(segment, slice.next_offset, limits) {
                 Err(damage @ LogError::Damaged { .. }) if !is_first_part => {
                     self.queue_damage_check(damage);
@@ -167,7 +183,9 @@ impl Log {
                 }
                 segment_read => segment_read?,
             };
-            let Some((part, reached_segment_end)) = segment_read else { continue };
+            let Some((part, reached_segment_end)) = segment_read else {
+                continue;
+            };
             if is_first_part && !part.regions.is_empty() {
                 slice.start_offset = part.start_offset;
             }
@@ -188,7 +206,11 @@ impl Log {
         let log_start = self.log_start();
         let log_end = self.log_end();
         if from < log_start {
-            return ReadError::OutOfRange { from, log_start, log_end };
+            return ReadError::OutOfRange {
+                from,
+                log_start,
+                log_end,
+            };
         }
         ReadError::Storage(error)
     }
@@ -212,8 +234,17 @@ impl Log {
             DiskWait::Never => segment.file_if_open().ok_or(LogError::NotInMemory)?,
         };
         let cache_only_file = CachedOnly(&*file);
-        let reader: &dyn File = if wait == DiskWait::Never { &cache_only_file } else { &*file };
-        let view = SegmentView { segment, file: reader, segment_end, wait };
+        let reader: &dyn File = if wait == DiskWait::Never {
+            &cache_only_file
+        } else {
+            &*file
+        };
+        let view = SegmentView {
+            segment,
+            file: reader,
+            segment_end,
+            wait,
+        };
 
         let Some(first_batch) = self.locate_batch(segment, reader, segment_end, from, wait)? else {
             // Compaction leaves gaps but always keeps the last batch of a segment, so this is
@@ -282,7 +313,10 @@ impl Log {
             file: file.clone(),
             freshness: freshness.clone(),
             start,
-            end: BatchBoundary { position: read_end.size, offset: read_end.next_offset },
+            end: BatchBoundary {
+                position: read_end.size,
+                offset: read_end.next_offset,
+            },
             epoch,
             verified_up_to: Mutex::new(start),
         });
@@ -306,7 +340,10 @@ impl Log {
             0 => LOADED_BYTES_MAX.max(first_size),
             bytes_so_far => LOADED_BYTES_MAX.saturating_sub(bytes_so_far),
         };
-        let limits = ReadLimits { bytes_max: limits.bytes_max.min(memory_limit), ..limits };
+        let limits = ReadLimits {
+            bytes_max: limits.bytes_max.min(memory_limit),
+            ..limits
+        };
 
         let may_return_first = first_batch.header.last_offset() < limits.end_offset
             && (limits.min_one_batch || first_size <= limits.bytes_max);
@@ -315,7 +352,9 @@ impl Log {
             // A later header is damaged. Until that is quarantined, reads advance batch by batch.
             Err(damage @ LogError::Damaged { .. }) if may_return_first => {
                 self.queue_damage_check(damage);
-                first_batch.position.saturating_add(u32::try_from(first_size).unwrap_or(u32::MAX))
+                first_batch
+                    .position
+                    .saturating_add(u32::try_from(first_size).unwrap_or(u32::MAX))
             }
             Err(error) => return Err(error),
         };
@@ -354,8 +393,10 @@ impl Log {
         if from <= segment.base_offset {
             // Start with the first batch. After compaction, its base offset may be above that of
             // the segment.
-            let first_batch =
-                segment.headers(file, 0, segment_end.size).next().map_err(to_error)?;
+            let first_batch = segment
+                .headers(file, 0, segment_end.size)
+                .next()
+                .map_err(to_error)?;
             return Ok(first_batch.map(|(position, header)| LocatedBatch {
                 position,
                 header,
@@ -396,9 +437,22 @@ impl Log {
         position: u32,
         limits: ReadLimits,
     ) -> Result<SegmentEnd, LogError> {
-        let SegmentView { segment, file, segment_end, .. } = view;
-        let ReadLimits { end_offset, bytes_max, min_one_batch, wait, .. } = limits;
-        let position_limit = u32::try_from(bytes_max).unwrap_or(u32::MAX).saturating_add(position);
+        let SegmentView {
+            segment,
+            file,
+            segment_end,
+            ..
+        } = view;
+        let ReadLimits {
+            end_offset,
+            bytes_max,
+            min_one_batch,
+            wait,
+            ..
+        } = limits;
+        let position_limit = u32::try_from(bytes_max)
+            .unwrap_or(u32::MAX)
+            .saturating_add(position);
         // The rest of the segment fits. That shortcut is wrong for a damaged segment, whose end may include damage after its last batch.
         if segment_end.next_offset <= end_offset
             && segment_end.size <= position_limit
@@ -412,16 +466,24 @@ impl Log {
             index.last_entry_before(relative_offset, position_limit)
         })?;
         let mut walk = segment.headers_hinted(file, hint, position, segment_end.size);
-        let mut read_end = SegmentEnd { size: walk.position(), next_offset: segment.base_offset };
-        while let Some((batch_position, header)) =
-            walk.next().map_err(|error| segment.to_log_error(error, end_offset))?
+        let mut read_end = SegmentEnd {
+            size: walk.position(),
+            next_offset: segment.base_offset,
+        };
+        while let Some((batch_position, header)) = walk
+            .next()
+            .map_err(|error| segment.to_log_error(error, end_offset))?
         {
             let batch_size = u32::try_from(header.size_in_bytes()).unwrap_or(u32::MAX);
             let exceeds_limit = batch_position.saturating_add(batch_size) > position_limit;
             // Otherwise a batch whose base offset was raised by damage would end every read
             // without an error.
-            check_offset_order(batch_position, header.next_offset(), segment_end.next_offset)
-                .map_err(|error| segment.to_log_error(error, end_offset))?;
+            check_offset_order(
+                batch_position,
+                header.next_offset(),
+                segment_end.next_offset,
+            )
+            .map_err(|error| segment.to_log_error(error, end_offset))?;
             if header.last_offset() >= end_offset
                 || (exceeds_limit && !(min_one_batch && batch_position == position))
             {
@@ -440,8 +502,9 @@ impl Log {
         if read_end.next_offset == segment.base_offset && read_end.size > position {
             // The walk stopped at the index entry itself. There is nothing between the previous batch
             // and the one there.
-            read_end.next_offset =
-                self.base_offset_at(segment, file, read_end.size, segment_end)?.min(end_offset);
+            read_end.next_offset = self
+                .base_offset_at(segment, file, read_end.size, segment_end)?
+                .min(end_offset);
         }
         Ok(read_end)
     }
@@ -455,9 +518,9 @@ impl Log {
     ) -> Result<T, LogError> {
         match wait {
             DiskWait::Allowed => segment.with_index(&*self.env.disk, &self.segment_cache, inspect),
-            DiskWait::Never => {
-                segment.with_loaded_index(inspect).map_err(|_| LogError::NotInMemory)
-            }
+            DiskWait::Never => segment
+                .with_loaded_index(inspect)
+                .map_err(|_| LogError::NotInMemory),
         }
     }
 
@@ -470,8 +533,9 @@ impl Log {
         segment_end: SegmentEnd,
     ) -> Result<Offset, LogError> {
         let mut walk = segment.headers(file, position, segment_end.size);
-        let header =
-            walk.next().map_err(|error| segment.to_log_error(error, segment_end.next_offset))?;
+        let header = walk
+            .next()
+            .map_err(|error| segment.to_log_error(error, segment_end.next_offset))?;
         Ok(header.map_or(segment_end.next_offset, |(_, header)| header.base_offset))
     }
 }

@@ -88,7 +88,10 @@ impl Log {
         is_clean: bool,
         recovery_point: Offset,
     ) -> Result<Log, LogError> {
-        let offsets = CheckpointOffsets { recovery_point, ..CheckpointOffsets::default() };
+        let offsets = CheckpointOffsets {
+            recovery_point,
+            ..CheckpointOffsets::default()
+        };
         let state = OpenState {
             is_clean,
             offsets,
@@ -107,7 +110,11 @@ impl Log {
         state: OpenState,
     ) -> Result<Log, LogError> {
         let disk = &*env.disk;
-        let CheckpointOffsets { log_start, recovery_point, durable_end } = state.offsets;
+        let CheckpointOffsets {
+            log_start,
+            recovery_point,
+            durable_end,
+        } = state.offsets;
         let mut recovery = LogRecovery {
             env,
             dir,
@@ -150,7 +157,10 @@ impl Log {
             }
             None => log_start,
         };
-        if dir_entries.iter().any(|entry| is_compaction_leftover(&entry.name)) {
+        if dir_entries
+            .iter()
+            .any(|entry| is_compaction_leftover(&entry.name))
+        {
             recovery.finish_swaps(&dir_entries)?;
             dir_entries = recovery.list_dir()?;
         }
@@ -194,7 +204,12 @@ impl Log {
                 result => break result?,
             }
         };
-        let LogRecovery { is_clean, recovery_point, durable_end: known_durable_end, .. } = recovery;
+        let LogRecovery {
+            is_clean,
+            recovery_point,
+            durable_end: known_durable_end,
+            ..
+        } = recovery;
         // Nothing exists before the log start that could be lost.
         let end_after_open =
             |end_if_unclean: Offset| if is_clean { log_end } else { end_if_unclean }.max(log_start);
@@ -207,7 +222,11 @@ impl Log {
             file: writer_file,
             producers,
             unsynced: UnsyncedState {
-                files: recovery.unsynced_segments.drain(..).map(UnsyncedFile::from).collect(),
+                files: recovery
+                    .unsynced_segments
+                    .drain(..)
+                    .map(UnsyncedFile::from)
+                    .collect(),
                 small_files: std::mem::take(&mut recovery.small_files),
                 is_metadata_dirty,
                 pending_files: std::mem::take(&mut recovery.pending_files),

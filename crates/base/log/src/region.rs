@@ -57,7 +57,11 @@ impl Region {
     /// A region for bytes that are in memory.
     #[must_use]
     pub fn from_bytes(bytes: Bytes) -> Region {
-        Region { position: 0, len: bytes.len(), source: RegionSource::Buffer(bytes) }
+        Region {
+            position: 0,
+            len: bytes.len(),
+            source: RegionSource::Buffer(bytes),
+        }
     }
 
     pub(crate) fn from_fresh(batches: FreshBatches) -> Region {
@@ -71,7 +75,10 @@ impl Region {
     /// The first `len` bytes, or all if there are fewer.
     #[must_use]
     pub fn prefix(&self, len: usize) -> Region {
-        Region { len: len.min(self.len), ..self.clone() }
+        Region {
+            len: len.min(self.len),
+            ..self.clone()
+        }
     }
 
     /// Whether `next` begins where this region ends, in the result of the same read.
@@ -110,7 +117,8 @@ impl Region {
     /// cache.
     #[must_use]
     pub fn is_sendable(&self, len: usize) -> bool {
-        self.zero_copy_file().is_some_and(|file| is_cached(file, self.position, len.min(self.len)))
+        self.zero_copy_file()
+            .is_some_and(|file| is_cached(file, self.position, len.min(self.len)))
     }
 
     /// Returns the region's bytes. If they have to come from the disk, waits for it and verifies them, and fails with `InvalidData` if it finds damage.
@@ -125,13 +133,21 @@ impl Region {
     /// Returns the region's bytes without waiting for the disk. `None` if they are in a file and no longer *fresh* (just written, and never evicted from the page cache), so that they have to be read and verified again.
     pub fn load_in_memory(&self) -> io::Result<Option<Bytes>> {
         if let RegionSource::Buffer(buffer) = &self.source {
-            let part = buffer.get(self.range()).ok_or(io::ErrorKind::UnexpectedEof)?;
+            let part = buffer
+                .get(self.range())
+                .ok_or(io::ErrorKind::UnexpectedEof)?;
             // A part is copied, because it would keep more memory alive than its holder counts.
             let is_whole = part.len() == buffer.len();
-            return Ok(Some(if is_whole { buffer.clone() } else { Bytes::copy_from_slice(part) }));
+            return Ok(Some(if is_whole {
+                buffer.clone()
+            } else {
+                Bytes::copy_from_slice(part)
+            }));
         }
 
-        let Some(file) = self.zero_copy_file() else { return Ok(None) };
+        let Some(file) = self.zero_copy_file() else {
+            return Ok(None);
+        };
         let cache_only_file: &dyn File = &CachedOnly(file);
         let mut bytes = vec![0; self.len];
         match cache_only_file.read_exact_at(&mut bytes, self.position) {
@@ -189,7 +205,10 @@ impl FreshBatches {
             let overlap = positions.start.saturating_sub(batch_start)
                 ..batch.bytes.len().min(positions.end - batch_start);
             bytes.extend_from_slice(batch.bytes.get(overlap).unwrap_or_default());
-            *self.verified_up_to.lock() = BatchBoundary { position, offset: previous_end };
+            *self.verified_up_to.lock() = BatchBoundary {
+                position,
+                offset: previous_end,
+            };
             previous_end = header.next_offset();
         }
 

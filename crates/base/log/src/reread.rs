@@ -38,13 +38,17 @@ pub fn journal_entry(directory_id: Uuid, sequence: u64, body: &[u8]) -> Vec<u8> 
 #[must_use]
 pub fn checkpoint(bytes: &[u8]) -> Option<String> {
     let entries = checkpoint::decode(bytes).ok()?;
-    Some(checkpoint::encode(entries.iter().map(|(key, offset)| (key, *offset))))
+    Some(checkpoint::encode(
+        entries.iter().map(|(key, offset)| (key, *offset)),
+    ))
 }
 
 /// The catalogue.
 #[must_use]
 pub fn catalogue(bytes: &[u8]) -> Option<Vec<u8>> {
-    Catalogue::decode(bytes).ok().map(|catalogue| catalogue.encode())
+    Catalogue::decode(bytes)
+        .ok()
+        .map(|catalogue| catalogue.encode())
 }
 
 /// For tests: changes an encoded catalogue (the file with every partition's state) so that it needs nothing from the journal, and every partition looks closed cleanly, with this log end and last segment. `None` if the input is invalid.
@@ -57,7 +61,11 @@ pub fn catalogue_at_rest(
 ) -> Option<Vec<u8>> {
     let mut catalogue = Catalogue::decode(bytes).ok()?;
     catalogue.journal_start = u64::MAX / 2;
-    for entry in catalogue.topics.values_mut().flat_map(|topic| topic.partitions.values_mut()) {
+    for entry in catalogue
+        .topics
+        .values_mut()
+        .flat_map(|topic| topic.partitions.values_mut())
+    {
         entry.offsets.recovery_point = log_end;
         entry.epochs_valid_end = log_end;
         entry.offsets.durable_end = log_end;

@@ -32,12 +32,17 @@ impl ProducerReplayState {
         log_start: Offset,
     ) -> ProducerReplayState {
         let unstable = UnstableTransactions::from_producers(from, &producers, log_start);
-        ProducerReplayState { producers, unstable, aborted: Vec::new() }
+        ProducerReplayState {
+            producers,
+            unstable,
+            aborted: Vec::new(),
+        }
     }
 
     fn apply_batch(&mut self, header: &BatchHeader, marker: Option<EndTxnMarker>, now_ms: i64) {
         let change = self.producers.apply_batch(header, marker, now_ms);
-        self.aborted.extend(change.and_then(|change| self.unstable.apply(change)));
+        self.aborted
+            .extend(change.and_then(|change| self.unstable.apply(change)));
     }
 }
 
@@ -80,8 +85,9 @@ pub(crate) fn for_each_header(
         let relative_offset = to_relative_offset(segment.base_offset, from);
         let hint = segment.with_index(disk, cache, |index| index.floor_entry(relative_offset))?;
         let mut walk = segment.headers_hinted(&*file, hint, 0, segment_end.size);
-        while let Some((position, header)) =
-            walk.next().map_err(|error| error.into_log_error(&segment.path(), from))?
+        while let Some((position, header)) = walk
+            .next()
+            .map_err(|error| error.into_log_error(&segment.path(), from))?
         {
             if header.last_offset() >= from {
                 visit(segment, &header, position)?;
@@ -120,7 +126,11 @@ pub(crate) fn replay_producer_state(
                 walk::damage_at(position, &error)
                     .into_log_error(&segment.path(), header.base_offset)
             })?;
-            marker = header.attributes.is_control().then(|| parse_end_txn_marker(&batch)).flatten();
+            marker = header
+                .attributes
+                .is_control()
+                .then(|| parse_end_txn_marker(&batch))
+                .flatten();
         }
 
         state.apply_batch(header, marker, now_ms);

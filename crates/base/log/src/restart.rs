@@ -38,7 +38,11 @@ impl Log {
         if start < Offset::ZERO {
             let log_start = self.log_start();
             let log_end = self.log_end();
-            return Err(LogError::OutOfRange { offset: start, log_start, log_end });
+            return Err(LogError::OutOfRange {
+                offset: start,
+                log_start,
+                log_end,
+            });
         }
         // After this, no sync has to write files for segments that are removed now.
         self.sync_locked()?;
@@ -66,7 +70,8 @@ impl Log {
         self.segments.store(Arc::new(vec![active_segment.clone()]));
         self.is_start_explicit.store(false, Ordering::Release);
         self.reset_offsets(start);
-        self.epochs.update(|epochs| *epochs = LeaderEpochCache::default());
+        self.epochs
+            .update(|epochs| *epochs = LeaderEpochCache::default());
         self.quarantine.store(None);
         self.compaction.truncate_to(start);
         self.set_index_checksum(None);
@@ -95,7 +100,12 @@ impl Log {
 
     /// Sets the log start, the recovery point, the durable end and the log end to `new_offset`.
     fn reset_offsets(&self, new_offset: Offset) {
-        let offsets = [&self.log_start, &self.synced_end, &self.durable_end, &self.log_end];
+        let offsets = [
+            &self.log_start,
+            &self.synced_end,
+            &self.durable_end,
+            &self.log_end,
+        ];
         let set = |offset: &AtomicI64| offset.store(new_offset.0, Ordering::Release);
         // Readers take no lock, and must not find the log start after the log end.
         if new_offset < self.log_end() {
@@ -107,15 +117,22 @@ impl Log {
 }
 
 fn restart_file(start: Offset) -> String {
-    format!("{}{}", names::segment_file(start, names::LOG), names::RESTART)
+    format!(
+        "{}{}",
+        names::segment_file(start, names::LOG),
+        names::RESTART
+    )
 }
 
 /// Finds the file that an unfinished restart left behind. Returns the offset at which the log
 /// begins now.
 pub(crate) fn find_unfinished_truncation(entries: &[DirEntry]) -> Option<Offset> {
-    let mut restart_files =
-        entries.iter().filter_map(|entry| entry.name.strip_suffix(names::RESTART));
-    restart_files.find_map(names::parse_segment_file).map(|(start, _)| start)
+    let mut restart_files = entries
+        .iter()
+        .filter_map(|entry| entry.name.strip_suffix(names::RESTART));
+    restart_files
+        .find_map(names::parse_segment_file)
+        .map(|(start, _)| start)
 }
 
 /// Finishes a full truncation that a crash interrupted: removes the old files, and renames the empty `.restart` file to be the log's first segment, at the offset `start`.
@@ -152,7 +169,9 @@ fn remove_old_files(
         })?;
     }
 
-    let entries = disk.read_dir(dir).map_err(|error| LogError::io(dir, "list", error))?;
+    let entries = disk
+        .read_dir(dir)
+        .map_err(|error| LogError::io(dir, "list", error))?;
     let restart_name = restart_file(start);
     let is_obsolete = |name: &str| {
         // Deleted segments are removed when their delay is over.

@@ -113,7 +113,9 @@ impl Log {
     /// What [`Log::apply_retention_up_to`] would delete: the offset where that ends, and its size in bytes.
     pub fn preview_retention(&self, limit: Offset) -> Result<(Offset, u64), LogError> {
         let deletable = self.find_deletable_prefix(&self.config.load(), limit)?;
-        Ok(deletable.map_or((self.log_start(), 0), |prefix| (prefix.end_offset, prefix.bytes)))
+        Ok(deletable.map_or((self.log_start(), 0), |prefix| {
+            (prefix.end_offset, prefix.bytes)
+        }))
     }
 
     /// The offset up to which retention would delete, below `limit`, if the log were not tiered. Tiered storage holds the older records, whose newest timestamp is `newest_uploaded`. While those have not expired, nothing after them expires by age.
@@ -122,10 +124,15 @@ impl Log {
         limit: Offset,
         newest_uploaded: Timestamp,
     ) -> Result<Offset, LogError> {
-        let mut config = LogConfig { tiering: None, ..LogConfig::clone(&self.config.load()) };
+        let mut config = LogConfig {
+            tiering: None,
+            ..LogConfig::clone(&self.config.load())
+        };
         let age_ms =
             u64::try_from(self.env.clock.wall_ms().saturating_sub(newest_uploaded.0)).unwrap_or(0);
-        config.retention_ms.take_if(|retention_ms| age_ms <= *retention_ms);
+        config
+            .retention_ms
+            .take_if(|retention_ms| age_ms <= *retention_ms);
 
         Ok(self
             .find_deletable_prefix(&config, limit)?
@@ -159,8 +166,10 @@ impl Log {
         let segments = self.segments.load_full();
         let now_ms = self.env.clock.wall_ms();
         let log_start = self.log_start();
-        let mut remaining_bytes: u64 =
-            segments.iter().map(|segment| u64::from(segment.end().size)).sum();
+        let mut remaining_bytes: u64 = segments
+            .iter()
+            .map(|segment| u64::from(segment.end().size))
+            .sum();
         let mut deletable = None::<DeletablePrefix>;
         let (retention_ms, retention_bytes) = config.local_retention();
 
@@ -190,7 +199,10 @@ impl Log {
 
             remaining_bytes -= size;
             let bytes = deletable.map_or(0, |prefix| prefix.bytes) + size;
-            deletable = Some(DeletablePrefix { end_offset: segment_end.next_offset, bytes });
+            deletable = Some(DeletablePrefix {
+                end_offset: segment_end.next_offset,
+                bytes,
+            });
         }
         Ok(deletable)
     }
@@ -254,7 +266,13 @@ impl Log {
         {
             // Under the append lock, because a roll may have added segments since the list was read.
             let writer = self.writer.lock();
-            let retained = self.segments.load().iter().skip(delete_count).cloned().collect();
+            let retained = self
+                .segments
+                .load()
+                .iter()
+                .skip(delete_count)
+                .cloned()
+                .collect();
             self.segments.store(Arc::new(retained));
             drop(writer);
         }
@@ -270,7 +288,10 @@ impl Log {
         self.retain_damaged_ranges(|damage| damage.end_offset > new_log_start)?;
         let delete_at =
             self.env.clock.monotonic() + Duration::from_millis(config.file_delete_delay_ms);
-        self.pending_deletions.lock().push(DeletedSegments { delete_at, segments });
+        self.pending_deletions.lock().push(DeletedSegments {
+            delete_at,
+            segments,
+        });
         report.files_removed += self.remove_expired_files()?;
         Ok(())
     }
@@ -279,7 +300,11 @@ impl Log {
     /// delay.
     pub(crate) fn remove_expired_files(&self) -> Result<usize, LogError> {
         let now = self.env.clock.monotonic();
-        self.remove_files_due_at(if self.is_low_on_disk_space() { Duration::MAX } else { now })
+        self.remove_files_due_at(if self.is_low_on_disk_space() {
+            Duration::MAX
+        } else {
+            now
+        })
     }
 
     /// Removes all files of deleted segments without delay. For a closed log, which has no readers
@@ -316,7 +341,11 @@ impl Log {
         let log_start = self.log_start();
         let log_end = self.log_end();
         if new_start > log_end || new_start < Offset::ZERO {
-            return Err(LogError::OutOfRange { offset: new_start, log_start, log_end });
+            return Err(LogError::OutOfRange {
+                offset: new_start,
+                log_start,
+                log_end,
+            });
         }
         if new_start == log_start && !self.is_start_explicit() {
             // The log start stays, but from now on it counts as set on purpose, so that other replicas may delete what lies below it.
@@ -335,13 +364,17 @@ impl Log {
     /// Raises the log start and records it durably. Returns false if it was not lower before.
     fn raise_log_start(&self, new_start: Offset) -> Result<bool, LogError> {
         // Set the flag before the log start rises, because others read both without a lock.
-        self.is_start_explicit.fetch_or(new_start > self.log_start(), Ordering::AcqRel);
+        self.is_start_explicit
+            .fetch_or(new_start > self.log_start(), Ordering::AcqRel);
         let old_start = self.log_start.fetch_max(new_start.0, Ordering::AcqRel);
         if old_start >= new_start.0 {
             return Ok(false);
         }
 
-        assert!(self.log_start() <= self.log_end(), "the log start passed the log end");
+        assert!(
+            self.log_start() <= self.log_end(),
+            "the log start passed the log end"
+        );
         if let Err(error) = self.persist_checkpoint_offsets() {
             if error.is_full() {
                 // The new log start was not recorded. Restore the old one, so that a retry does not
@@ -351,8 +384,10 @@ impl Log {
             return Err(error);
         }
 
-        self.epochs.update(|epochs| epochs.truncate_from_start(new_start));
-        self.mark_start_explicit(Offset(old_start), new_start).map(|()| true)
+        self.epochs
+            .update(|epochs| epochs.truncate_from_start(new_start));
+        self.mark_start_explicit(Offset(old_start), new_start)
+            .map(|()| true)
     }
 
     /// Whether the log start was set on purpose, so that other replicas may delete what lies below it. Up to release 4a70d7a, a

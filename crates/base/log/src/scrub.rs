@@ -74,12 +74,19 @@ impl Scrubber {
             pass: saved_pass.unwrap_or_else(finished_now),
             saved_at: Duration::ZERO,
         };
-        let scrubber = Scrubber { env: env.clone(), path, state: Mutex::default() };
+        let scrubber = Scrubber {
+            env: env.clone(),
+            path,
+            state: Mutex::default(),
+        };
         if saved_pass.is_none() {
             // Saved at once, so that restarts do not keep postponing the first pass.
             scrubber.save(&mut state);
         }
-        Scrubber { state: Mutex::new(state), ..scrubber }
+        Scrubber {
+            state: Mutex::new(state),
+            ..scrubber
+        }
     }
 
     /// Returns how long to wait until there is something to verify, if a scrub pass over all logs is due every `interval`. Zero while a pass is in progress. If the last pass is over and the next one is due, this starts it and returns zero.
@@ -99,7 +106,10 @@ impl Scrubber {
             return remaining;
         }
 
-        state.pass = ScrubPass { began_ms: now_ms, ..ScrubPass::default() };
+        state.pass = ScrubPass {
+            began_ms: now_ms,
+            ..ScrubPass::default()
+        };
         self.save(&mut state);
         Duration::ZERO
     }
@@ -151,7 +161,13 @@ impl Scrubber {
     pub fn finish_pass(&self) {
         let mut state = self.state.lock();
         state.pass.is_finished = true;
-        let ScrubPass { began_ms, log_count, bytes, damaged_ranges, .. } = state.pass;
+        let ScrubPass {
+            began_ms,
+            log_count,
+            bytes,
+            damaged_ranges,
+            ..
+        } = state.pass;
         let seconds = self.env.clock.wall_ms().saturating_sub(began_ms) / 1000;
         tracing::info!(
             partitions = log_count,
@@ -183,7 +199,14 @@ impl Scrubber {
 
 /// Formats the progress of a scrub pass in four lines: the version 0, its start time, how far it has come, and its totals.
 fn encode(pass: &ScrubPass) -> String {
-    let ScrubPass { began_ms, last_checked, is_finished, log_count, bytes, damaged_ranges } = pass;
+    let ScrubPass {
+        began_ms,
+        last_checked,
+        is_finished,
+        log_count,
+        bytes,
+        damaged_ranges,
+    } = pass;
     let stage = match last_checked {
         _ if *is_finished => "over".to_owned(),
         None => "begun".to_owned(),
@@ -194,7 +217,10 @@ fn encode(pass: &ScrubPass) -> String {
 
 /// Parses the saved progress of a scrub pass. `None` if it is malformed, or its first line is not the format version 0.
 fn decode(bytes: &[u8]) -> Option<ScrubPass> {
-    let mut lines = std::str::from_utf8(bytes).ok()?.strip_suffix('\n')?.split('\n');
+    let mut lines = std::str::from_utf8(bytes)
+        .ok()?
+        .strip_suffix('\n')?
+        .split('\n');
     if lines.next()? != "0" {
         return None;
     }
@@ -234,7 +260,10 @@ mod tests {
     const WEEK: Duration = Duration::from_secs(7 * 86_400);
 
     fn key(number: i32) -> TopicIdPartition {
-        (Uuid::from_u128(u128::from(number.unsigned_abs() % 3)), number)
+        (
+            Uuid::from_u128(u128::from(number.unsigned_abs() % 3)),
+            number,
+        )
     }
 
     #[test]
@@ -242,7 +271,11 @@ mod tests {
         let bench = Bench::new(LogConfig::default());
         let env = bench.sim.env();
         let mut scrubber = Scrubber::open(&env, &bench.dir);
-        assert_eq!(scrubber.time_until_due(WEEK), WEEK, "the first pass is due after one interval");
+        assert_eq!(
+            scrubber.time_until_due(WEEK),
+            WEEK,
+            "the first pass is due after one interval"
+        );
 
         bench.sim.clock.advance(WEEK);
         assert_eq!(scrubber.time_until_due(WEEK), Duration::ZERO);
@@ -250,7 +283,11 @@ mod tests {
         for round in 0.. {
             let next = scrubber.next_logs((0..50).map(key), |key| *key, 7);
             for (id, number) in next.iter().copied() {
-                let done = ScrubReport { segments: 1, bytes: 10, new_damaged_ranges: 0 };
+                let done = ScrubReport {
+                    segments: 1,
+                    bytes: 10,
+                    new_damaged_ranges: 0,
+                };
                 scrubber.record_checked(id, number, done);
                 visited.push((id, number));
             }
@@ -287,7 +324,10 @@ mod tests {
     #[test]
     fn the_checkpoint_round_trips_and_invalid_ones_are_refused() {
         let began_ms = 1_767_225_600_000;
-        let begun = ScrubPass { began_ms, ..ScrubPass::default() };
+        let begun = ScrubPass {
+            began_ms,
+            ..ScrubPass::default()
+        };
         let after = ScrubPass {
             last_checked: Some(key(7)),
             log_count: 3,
@@ -295,10 +335,23 @@ mod tests {
             damaged_ranges: 1,
             ..begun
         };
-        for pass in [begun, after, ScrubPass { is_finished: true, last_checked: None, ..after }] {
+        for pass in [
+            begun,
+            after,
+            ScrubPass {
+                is_finished: true,
+                last_checked: None,
+                ..after
+            },
+        ] {
             assert_eq!(decode(encode(&pass).as_bytes()), Some(pass));
         }
-        for bad in ["", "1\n5\nover\n0 0 0\n", "0\n5\nafter\n0 0 0\n", "0\n5\nover\n0 0\n"] {
+        for bad in [
+            "",
+            "1\n5\nover\n0 0 0\n",
+            "0\n5\nafter\n0 0 0\n",
+            "0\n5\nover\n0 0\n",
+        ] {
             assert_eq!(decode(bad.as_bytes()), None, "{bad:?}");
         }
     }

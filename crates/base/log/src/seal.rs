@@ -23,7 +23,9 @@ const LOW_SPACE_DIRTY_RATIO_MAX: f64 = 0.5;
 impl Log {
     /// Whether only the reserve is left on the disk.
     pub(crate) fn is_low_on_disk_space(&self) -> bool {
-        self.free_space.as_ref().is_some_and(|free_space| free_space.is_full())
+        self.free_space
+            .as_ref()
+            .is_some_and(|free_space| free_space.is_full())
     }
 
     /// The fraction of dirty bytes above which the log is compacted: `min.cleanable.dirty.ratio`, capped while the disk is nearly full.
@@ -60,8 +62,10 @@ impl Log {
         self.ensure_writable()?;
 
         let active_bytes = u64::from(writer.active_segment.end().size);
-        let after_roll =
-            CleanableRange { dirty_bytes: cleanable.dirty_bytes + active_bytes, ..*cleanable };
+        let after_roll = CleanableRange {
+            dirty_bytes: cleanable.dirty_bytes + active_bytes,
+            ..*cleanable
+        };
         // If a sealed segment cannot be compacted yet, for example because of an open transaction,
         // nothing after it can be either. Another sealed segment would not help.
         let is_blocked = cleanable.first_uncleanable < writer.active_segment.base_offset;

@@ -32,9 +32,15 @@ impl<'a> UncompressedRecords<'a> {
             Err(CodecError::TooLarge { .. }) if bytes_max > SMALL_BATCH_BYTES_MAX => {
                 let permit = LARGE_BATCH_LOCK.lock();
                 let bytes = batch.uncompressed_records(bytes_max)?;
-                Ok(UncompressedRecords { bytes, _permit: Some(permit) })
+                Ok(UncompressedRecords {
+                    bytes,
+                    _permit: Some(permit),
+                })
             }
-            bytes => Ok(UncompressedRecords { bytes: bytes?, _permit: None }),
+            bytes => Ok(UncompressedRecords {
+                bytes: bytes?,
+                _permit: None,
+            }),
         }
     }
 }

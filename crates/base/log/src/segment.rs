@@ -246,7 +246,9 @@ impl Segment {
     /// While a segment is being rebuilt from its file: if a known damaged region begins at its current end, moves the end position and offset past that region.
     pub fn skip_damaged_region(&self) {
         let mut state = self.state.write();
-        let Some(damaged_regions) = state.damaged_regions.clone() else { return };
+        let Some(damaged_regions) = state.damaged_regions.clone() else {
+            return;
+        };
         for region in damaged_regions.iter() {
             let is_at_end = region.position <= state.size
                 && (state.size < region.end_position || state.size == region.position);
@@ -260,8 +262,10 @@ impl Segment {
     /// Whether the segment ends with a damaged part, so that nothing can be appended.
     pub fn ends_in_damage(&self) -> bool {
         let state = self.state.read();
-        let last =
-            state.damaged_regions.as_ref().and_then(|damaged_regions| damaged_regions.last());
+        let last = state
+            .damaged_regions
+            .as_ref()
+            .and_then(|damaged_regions| damaged_regions.last());
         last.is_some_and(|last| {
             last.end_position == state.size && last.end_offset == state.next_offset
         })
@@ -291,7 +295,10 @@ impl Segment {
 
     pub fn end(&self) -> SegmentEnd {
         let state = self.state.read();
-        SegmentEnd { size: state.size, next_offset: state.next_offset }
+        SegmentEnd {
+            size: state.size,
+            next_offset: state.next_offset,
+        }
     }
 
     pub fn path(&self) -> PathBuf {
@@ -300,7 +307,9 @@ impl Segment {
 
     /// The path of this segment's file with the given extension.
     pub fn path_with_extension(&self, extension: &str) -> PathBuf {
-        self.path.lock().with_file_name(names::segment_file(self.base_offset, extension))
+        self.path
+            .lock()
+            .with_file_name(names::segment_file(self.base_offset, extension))
     }
 
     /// Updates the path after the partition directory was renamed.
@@ -327,8 +336,9 @@ impl Segment {
             return Ok(file);
         }
 
-        let file =
-            disk.open(&path, OpenMode::Read).map_err(|error| LogError::io(&path, "open", error))?;
+        let file = disk
+            .open(&path, OpenMode::Read)
+            .map_err(|error| LogError::io(&path, "open", error))?;
         *self.handle.lock() = FileHandle::OnDemand(Arc::downgrade(&file));
         let evicted_file = cache.lock().file.replace(file.clone());
         // The previous file is closed only after the cache's lock is released.
@@ -338,13 +348,17 @@ impl Segment {
 
     /// Like [`Segment::file`], but does not open the file.
     pub fn file_if_open(&self) -> Option<Arc<dyn File>> {
-        self.raw_file_if_open().map(|file| self.watch_cache_misses(file))
+        self.raw_file_if_open()
+            .map(|file| self.watch_cache_misses(file))
     }
 
     /// Makes sure that nobody who reads `file` loads fresh pages from the disk unnoticed.
     fn watch_cache_misses(&self, file: Arc<dyn File>) -> Arc<dyn File> {
         match self.freshness.start_position() {
-            Some(_) => Arc::new(WatchedFile { file, freshness: self.freshness.clone() }),
+            Some(_) => Arc::new(WatchedFile {
+                file,
+                freshness: self.freshness.clone(),
+            }),
             None => file,
         }
     }
@@ -380,8 +394,10 @@ impl Segment {
             {
                 index.push_offset(relative_offset, state.size);
                 if let Some(max) = max {
-                    index
-                        .push_time(max.timestamp, to_relative_offset(self.base_offset, max.offset));
+                    index.push_time(
+                        max.timestamp,
+                        to_relative_offset(self.base_offset, max.offset),
+                    );
                 }
                 state.bytes_since_index_entry = 0;
             }
@@ -401,7 +417,9 @@ impl Segment {
     /// Whether another entry could make an index file larger than `bytes_max`. The time index needs one spare entry for when the segment is sealed.
     pub fn index_is_full(&self, bytes_max: u32) -> bool {
         let state = self.state.read();
-        let IndexLocation::Active(index) = &state.index else { return true };
+        let IndexLocation::Active(index) = &state.index else {
+            return true;
+        };
         let bytes_max = to_usize(bytes_max);
         index.offsets.len() >= bytes_max / crate::index::OFFSET_ENTRY_LEN
             || index.times.len() + 1 >= bytes_max / crate::index::TIME_ENTRY_LEN
@@ -428,21 +446,29 @@ impl Segment {
             IndexLocation::Active(index) => {
                 let mut index = index.clone();
                 if let Some(max) = state.max_timestamp.flatten() {
-                    index
-                        .push_time(max.timestamp, to_relative_offset(self.base_offset, max.offset));
+                    index.push_time(
+                        max.timestamp,
+                        to_relative_offset(self.base_offset, max.offset),
+                    );
                 }
                 index
             }
-            IndexLocation::Sealed(index) => {
-                index.upgrade().map(|index| SegmentIndex::clone(&index)).unwrap_or_default()
-            }
+            IndexLocation::Sealed(index) => index
+                .upgrade()
+                .map(|index| SegmentIndex::clone(&index))
+                .unwrap_or_default(),
         }
     }
 
     /// Marks all files of the segment as deleted by renaming them.
     pub fn rename_deleted(&self, disk: &dyn Disk) -> Result<Vec<PathBuf>, LogError> {
-        let extensions =
-            [names::LOG, names::INDEX, names::TIME_INDEX, names::TXN_INDEX, names::SNAPSHOT];
+        let extensions = [
+            names::LOG,
+            names::INDEX,
+            names::TIME_INDEX,
+            names::TXN_INDEX,
+            names::SNAPSHOT,
+        ];
         self.rename_with_suffix(disk, &extensions, names::DELETED)
     }
 
@@ -461,7 +487,8 @@ impl Segment {
                 continue;
             }
             let to = PathBuf::from(format!("{}{suffix}", from.display()));
-            disk.rename(&from, &to).map_err(|error| LogError::io(&from, "rename", error))?;
+            disk.rename(&from, &to)
+                .map_err(|error| LogError::io(&from, "rename", error))?;
             renamed.push(to);
         }
 
@@ -474,7 +501,8 @@ impl Segment {
     /// Renames the `.log` file. No reader can open it in the meantime.
     pub fn rename(&self, disk: &dyn Disk, to: &Path) -> Result<(), LogError> {
         let mut path = self.path.lock();
-        disk.rename(&path, to).map_err(|error| LogError::io(&path, "rename", error))?;
+        disk.rename(&path, to)
+            .map_err(|error| LogError::io(&path, "rename", error))?;
         to.clone_into(&mut path);
         Ok(())
     }
@@ -499,7 +527,11 @@ impl Segment {
 
         let mut cache = cache.lock();
         let aborted = std::mem::take(&mut cache.aborted);
-        let new_entry = SegmentCache { file: Some(file), _index: Some(index.clone()), aborted };
+        let new_entry = SegmentCache {
+            file: Some(file),
+            _index: Some(index.clone()),
+            aborted,
+        };
         let evicted = std::mem::replace(&mut *cache, new_entry);
         // The evicted file is closed only after the lock is released.
         drop(cache);
@@ -556,12 +588,16 @@ impl Segment {
         let path = self.path();
         let scratch = Segment::new_active(path.clone(), self.base_offset, Arc::new(NoFile));
         let mut walk = self.headers(file, 0, segment_end.size);
-        while let Some((position, header)) =
-            walk.next().map_err(|error| error.into_log_error(&path, scratch.end().next_offset))?
+        while let Some((position, header)) = walk
+            .next()
+            .map_err(|error| error.into_log_error(&path, scratch.end().next_offset))?
         {
             // The walk skips damaged parts, so the position may jump.
             scratch.set_position(position);
-            scratch.publish(&[BatchSummary::from_header(&header)], REBUILT_INDEX_INTERVAL_BYTES);
+            scratch.publish(
+                &[BatchSummary::from_header(&header)],
+                REBUILT_INDEX_INTERVAL_BYTES,
+            );
         }
         Ok(scratch.index_snapshot())
     }
@@ -611,7 +647,10 @@ pub(crate) fn read_first_timestamp(
     segment: &Segment,
 ) -> Result<Option<Timestamp>, LogError> {
     let mut walk = segment.headers(file, 0, segment.end().size);
-    let first_batch =
-        walk.next().map_err(|error| error.into_log_error(&segment.path(), segment.base_offset))?;
-    Ok(first_batch.map(|(_, header)| header.max_timestamp).filter(|time| is_valid_timestamp(*time)))
+    let first_batch = walk
+        .next()
+        .map_err(|error| error.into_log_error(&segment.path(), segment.base_offset))?;
+    Ok(first_batch
+        .map(|(_, header)| header.max_timestamp)
+        .filter(|time| is_valid_timestamp(*time)))
 }

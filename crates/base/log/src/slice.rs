@@ -24,7 +24,12 @@ impl LogSlice {
     /// An empty slice, after which reading continues at the same offset.
     #[must_use]
     pub fn empty(offset: Offset) -> LogSlice {
-        LogSlice { start_offset: offset, next_offset: offset, regions: Vec::new(), disk_bytes: 0 }
+        LogSlice {
+            start_offset: offset,
+            next_offset: offset,
+            regions: Vec::new(),
+            disk_bytes: 0,
+        }
     }
 
     /// The size of all regions in bytes.

@@ -29,19 +29,25 @@ impl Log {
         let name = self.dir.file_name().unwrap_or_default().to_string_lossy();
         let unique = names::format_id(Uuid::from_bytes(self.env.random.id()));
         let stray_dir =
-            self.dir.with_file_name(names::renamed_dir(&name, &unique, names::STRAY_DIR));
+            self.dir
+                .with_file_name(names::renamed_dir(&name, &unique, names::STRAY_DIR));
         let copy_segments = || {
             disk.create_private_dir(&stray_dir)?;
-            for segment in
-                self.segments.load().iter().filter(|segment| segment.end().next_offset > from)
+            for segment in self
+                .segments
+                .load()
+                .iter()
+                .filter(|segment| segment.end().next_offset > from)
             {
                 let source = disk.open(&segment.path(), OpenMode::Read)?;
                 let segment_end = segment.end();
                 // If the batch with `from` cannot be found, copy the whole segment.
                 let first_batch =
                     self.find_batch(segment, &*source, segment_end, from, DiskWait::Allowed);
-                let (start_position, base_offset) =
-                    first_batch.ok().flatten().unwrap_or((0, segment.base_offset));
+                let (start_position, base_offset) = first_batch
+                    .ok()
+                    .flatten()
+                    .unwrap_or((0, segment.base_offset));
                 let target = disk.open(
                     &stray_dir.join(names::segment_file(base_offset, names::LOG)),
                     OpenMode::Create,

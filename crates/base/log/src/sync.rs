@@ -122,7 +122,9 @@ impl Syncer {
         notifier: impl SyncNotifier + 'static,
     ) -> Result<Syncer, SpawnThreadError> {
         let supervisor = dir.env().supervisor.clone();
-        Syncer::start_with(dir, notifier, |name, body| supervisor.spawn_thread(name, body))
+        Syncer::start_with(dir, notifier, |name, body| {
+            supervisor.spawn_thread(name, body)
+        })
     }
 
     /// Starts the threads for commits of the write-ahead journal, checkpoints and segment syncs. `spawn` starts one thread with a given name.
@@ -143,16 +145,26 @@ impl Syncer {
         });
 
         // If a thread cannot be started, dropping this ends the others.
-        let syncer = Syncer { shared, threads: Mutex::default() };
+        let syncer = Syncer {
+            shared,
+            threads: Mutex::default(),
+        };
         let commit_loop: ThreadBody = Box::new(|shared| shared.run_committers());
         let background_loop: ThreadBody = Box::new(|shared| shared.background.run(&shared.dir));
         let sync_loop: ThreadBody = Box::new(|shared| shared.run_segment_syncs());
-        for (name, body) in
-            [("commit", commit_loop), ("checkpoint", background_loop), ("sync-0", sync_loop)]
-        {
+        for (name, body) in [
+            ("commit", commit_loop),
+            ("checkpoint", background_loop),
+            ("sync-0", sync_loop),
+        ] {
             let shared = syncer.shared.clone();
-            let thread = spawn(name.to_owned(), Box::new(move || body(&shared)))
-                .map_err(|source| SpawnThreadError { name: name.to_owned(), source })?;
+            let thread =
+                spawn(name.to_owned(), Box::new(move || body(&shared))).map_err(|source| {
+                    SpawnThreadError {
+                        name: name.to_owned(),
+                        source,
+                    }
+                })?;
             syncer.threads.lock().push(thread);
         }
         Ok(syncer)
@@ -261,7 +273,11 @@ impl SyncerShared {
         let spawn = |index| {
             let shared = self.clone();
             let body = move || shared.run_committer(|| {});
-            self.dir.env().supervisor.spawn_thread(format!("commit-{index}"), body).ok()
+            self.dir
+                .env()
+                .supervisor
+                .spawn_thread(format!("commit-{index}"), body)
+                .ok()
         };
         (1..COMMITS_IN_FLIGHT_MAX).filter_map(spawn).collect()
     }
@@ -287,7 +303,11 @@ impl SyncerShared {
         let commit_result = self.dir.commit_journal();
         // Nothing is lost if the journal has no disk space, or no descriptor for its next file. The segments are synced instead.
         let is_transient = commit_result.as_ref().is_err_and(LogError::is_transient);
-        let failure = if is_transient { None } else { commit_result.as_ref().err() };
+        let failure = if is_transient {
+            None
+        } else {
+            commit_result.as_ref().err()
+        };
 
         let mut tracker = self.write_back_tracker.lock();
         let mut results = Vec::with_capacity(logs.len());
@@ -309,7 +329,8 @@ impl SyncerShared {
         }
 
         self.notifier.notify(SyncResults(results));
-        self.background.schedule_after_commit(&self.dir, &mut tracker);
+        self.background
+            .schedule_after_commit(&self.dir, &mut tracker);
     }
 
     /// Syncs the segments of queued logs, whose appends have bypassed the write-ahead journal, until the syncer stops. A sync that lacks disk space or a file descriptor is kept for a retry, and its listener learns nothing yet.
@@ -321,7 +342,9 @@ impl SyncerShared {
                     let lacks_space = error.is_full();
                     self.remember_blocked_sync(BlockedSync { log, lacks_space });
                 }
-                result => self.notifier.notify(SyncResults(vec![(log, result.map(|_| ()))])),
+                result => self
+                    .notifier
+                    .notify(SyncResults(vec![(log, result.map(|_| ()))])),
             }
         }
     }

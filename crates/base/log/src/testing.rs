@@ -81,7 +81,8 @@ impl Bench {
     }
 
     pub fn append(&self, values: &[&str]) -> AppendInfo {
-        self.produce(&self.builder(values).build().unwrap()).unwrap()
+        self.produce(&self.builder(values).build().unwrap())
+            .unwrap()
     }
 
     pub fn append_times(&self, times: usize, value: &str) {
@@ -97,19 +98,25 @@ impl Bench {
         epoch: i32,
         values: &[&str],
     ) -> Result<AppendInfo, AppendError> {
-        self.log.append_as_follower(&self.copied(base_offset, epoch, values))
+        self.log
+            .append_as_follower(&self.copied(base_offset, epoch, values))
     }
 
     /// A batch as a leader would send it to a follower.
     pub fn copied(&self, base_offset: i64, epoch: i32, values: &[&str]) -> Vec<u8> {
-        let batch =
-            self.builder(values).base_offset(Offset(base_offset)).leader_epoch(LeaderEpoch(epoch));
+        let batch = self
+            .builder(values)
+            .base_offset(Offset(base_offset))
+            .leader_epoch(LeaderEpoch(epoch));
         batch.build().unwrap().to_vec()
     }
 
     /// All batches of the log.
     pub fn bytes(&self) -> Vec<u8> {
-        let slice = self.log.read(self.log.log_start(), Offset::MAX, usize::MAX).unwrap();
+        let slice = self
+            .log
+            .read(self.log.log_start(), Offset::MAX, usize::MAX)
+            .unwrap();
         slice.load().unwrap().to_vec()
     }
 

@@ -61,5 +61,7 @@ fn copy_range(
     }
     // The caller removes the original next.
     target.sync_data()?;
-    target_path.parent().map_or(Ok(()), |dir| disk.sync_dir(dir))
+    target_path
+        .parent()
+        .map_or(Ok(()), |dir| disk.sync_dir(dir))
 }

@@ -64,7 +64,9 @@ impl Log {
     ) -> Result<(), AppendError> {
         let writer = self.writer.lock();
         self.ensure_writable()?;
-        writer.producers.check_can_append(producer, epoch, verification)
+        writer
+            .producers
+            .check_can_append(producer, epoch, verification)
     }
 
     /// The epoch and the first offset of a producer's open transaction.
@@ -83,9 +85,17 @@ impl Log {
         marker: &TransactionMarker,
         leader_epoch: LeaderEpoch,
     ) -> Result<AppendInfo, AppendError> {
-        let TransactionMarker { committed, coordinator_epoch, version, .. } = *marker;
+        let TransactionMarker {
+            committed,
+            coordinator_epoch,
+            version,
+            ..
+        } = *marker;
         let now = Timestamp(self.env.clock.wall_ms());
-        let end_marker = EndTxnMarker { committed, coordinator_epoch };
+        let end_marker = EndTxnMarker {
+            committed,
+            coordinator_epoch,
+        };
         let batch = BatchBuilder::end_txn(end_marker, marker.producer_id, marker.epoch, now);
         let batch = batch.map_err(|error| AppendError::invalid(error.to_string()))?;
         self.validate_and_append(
@@ -147,7 +157,8 @@ impl Log {
 
     /// Tells a reopened log the last stable offset that it had when it was closed.
     pub fn assume_stable(&self, last_stable_offset: Offset) {
-        self.transactions.update(|unstable| unstable.assume_stable(last_stable_offset));
+        self.transactions
+            .update(|unstable| unstable.assume_stable(last_stable_offset));
     }
 
     /// The aborted transactions with records in `from..to`, sorted by their markers. For a fetch

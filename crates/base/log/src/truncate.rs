@@ -58,7 +58,9 @@ impl Log {
         loop {
             let damage_before = self.damaged_ranges();
             let result = self.try_truncate(target);
-            let Err(LogError::Damaged { path, .. }) = &result else { return result };
+            let Err(LogError::Damaged { path, .. }) = &result else {
+                return result;
+            };
 
             // The next attempt skips what is quarantined.
             let scrub_result = self.scrub_file(path, &Unthrottled);
@@ -80,7 +82,11 @@ impl Log {
         let log_start = self.log_start();
         let log_end = self.log_end();
         if target < log_start {
-            return Err(LogError::OutOfRange { offset: target, log_start, log_end });
+            return Err(LogError::OutOfRange {
+                offset: target,
+                log_start,
+                log_end,
+            });
         }
 
         if target >= log_end {
@@ -88,7 +94,8 @@ impl Log {
             // replicas do not know that epoch.
             let _writer = self.writer.lock();
             let log_end = self.log_end();
-            self.epochs.update(|epochs| epochs.truncate_from_end(log_end));
+            self.epochs
+                .update(|epochs| epochs.truncate_from_end(log_end));
             return Ok(());
         }
 
@@ -99,7 +106,9 @@ impl Log {
             Err(damage @ LogError::Damaged { .. }) => return Err(damage),
             prepared => prepared,
         };
-        let Some(plan) = self.fence_dir_unless_transient(prepared)? else { return Ok(()) };
+        let Some(plan) = self.fence_dir_unless_transient(prepared)? else {
+            return Ok(());
+        };
         if plan.end_offset < log_start {
             // The log starts inside a batch or a gap, and nothing is left after its start.
             return self.truncate_fully_locked(writer, log_start);
@@ -115,10 +124,12 @@ impl Log {
     fn plan_truncation(&self, target: Offset) -> Result<Option<TruncationPlan>, LogError> {
         let disk = &*self.env.disk;
         let segments = self.segments.load_full();
-        let segment_index =
-            segments.partition_point(|segment| segment.base_offset <= target).saturating_sub(1);
-        let Some((truncated_segment, removed_segments)) =
-            segments.get(segment_index..).and_then(|rest| rest.split_first())
+        let segment_index = segments
+            .partition_point(|segment| segment.base_offset <= target)
+            .saturating_sub(1);
+        let Some((truncated_segment, removed_segments)) = segments
+            .get(segment_index..)
+            .and_then(|rest| rest.split_first())
         else {
             return Ok(None);
         };
@@ -164,9 +175,19 @@ impl Log {
             .set_damaged_regions(quarantine.damaged_regions(truncated_segment.base_offset));
         let index_interval_bytes = self.config.load().index_interval_bytes;
         // The active segment's indexes are in memory. Those of a sealed one come from files without a checksum.
-        let trust =
-            if removed_segments.is_empty() { IndexTrust::Trusted } else { IndexTrust::Unverified };
-        resume_from_index(&active_segment, &*file, index, trust, offset_limit, position);
+        let trust = if removed_segments.is_empty() {
+            IndexTrust::Trusted
+        } else {
+            IndexTrust::Unverified
+        };
+        resume_from_index(
+            &active_segment,
+            &*file,
+            index,
+            trust,
+            offset_limit,
+            position,
+        );
         let mut walk = active_segment.headers(&*file, active_segment.end().size, position);
         loop {
             active_segment.skip_damaged_region();
@@ -232,7 +253,8 @@ impl Log {
             // All records still exist and are durable, but the small files may not be. Leave
             // `synced_end` low, so that the next sync writes them and raises it.
             self.log_end.store(old_log_end.0, Ordering::Release);
-            self.durable_end.fetch_max(old_durable_end.0, Ordering::AcqRel);
+            self.durable_end
+                .fetch_max(old_durable_end.0, Ordering::AcqRel);
             writer.unsynced.is_active_segment_dirty = true;
             if let Some(journal_handle) = &self.journal {
                 journal_handle.queue_offsets(self.checkpoint_offsets());
@@ -259,7 +281,12 @@ impl Log {
         truncated_segment.set_damaged_regions(self.damaged_regions(truncated_segment.base_offset));
 
         for segment in plan.removed_segments.iter().rev() {
-            for extension in [names::LOG, names::INDEX, names::TIME_INDEX, names::TXN_INDEX] {
+            for extension in [
+                names::LOG,
+                names::INDEX,
+                names::TIME_INDEX,
+                names::TXN_INDEX,
+            ] {
                 files::remove(disk, &segment.path_with_extension(extension))?;
             }
         }
@@ -268,10 +295,17 @@ impl Log {
             files::remove(disk, &truncated_segment.path_with_extension(extension))?;
         }
 
-        if active_segment.txn_index.complete_list().is_none_or(|list| list.is_empty()) {
+        if active_segment
+            .txn_index
+            .complete_list()
+            .is_none_or(|list| list.is_empty())
+        {
             // Otherwise the file stays, because snapshots before the end rely on it. Its later
             // entries are ignored until it is written again.
-            files::remove(disk, &truncated_segment.path_with_extension(names::TXN_INDEX))?;
+            files::remove(
+                disk,
+                &truncated_segment.path_with_extension(names::TXN_INDEX),
+            )?;
         }
 
         let to_error = |error| LogError::io(&truncated_segment.path(), "truncate", error);
@@ -282,7 +316,8 @@ impl Log {
         }
 
         self.sync_partition_dir()?;
-        self.transactions.update(|unstable| unstable.truncate(end, &plan.producers));
+        self.transactions
+            .update(|unstable| unstable.truncate(end, &plan.producers));
         writer.producers = plan.producers;
         writer.switch_segment(active_segment, file);
         writer.first_timestamp = plan.first_timestamp;
@@ -297,9 +332,9 @@ impl Log {
     pub(crate) fn sync_partition_dir(&self) -> Result<(), LogError> {
         let disk = &*self.env.disk;
         match (files::sync_dir(disk, &self.dir), self.dir.parent()) {
-            (Err(error), Some(log_dir)) if error.is_too_many_open_files() => {
-                disk.sync_all(log_dir).map_err(|error| LogError::io(log_dir, "sync", error))
-            }
+            (Err(error), Some(log_dir)) if error.is_too_many_open_files() => disk
+                .sync_all(log_dir)
+                .map_err(|error| LogError::io(log_dir, "sync", error)),
             (result, _) => result,
         }
     }
@@ -312,9 +347,12 @@ impl Log {
     ) -> Result<(ProducerStates, Vec<PathBuf>), LogError> {
         let disk = &*self.env.disk;
         let now_ms = self.env.clock.wall_ms();
-        let entries =
-            disk.read_dir(&self.dir).map_err(|error| LogError::io(&self.dir, "list", error))?;
-        let mut replay_start = segments.first().map_or(Offset::ZERO, |segment| segment.base_offset);
+        let entries = disk
+            .read_dir(&self.dir)
+            .map_err(|error| LogError::io(&self.dir, "list", error))?;
+        let mut replay_start = segments
+            .first()
+            .map_or(Offset::ZERO, |segment| segment.base_offset);
         let mut producers = ProducerStates::default();
         let mut later_snapshots = Vec::new();
         let compacted_end = self.config.load().cleanup.compact.then_some(end);
@@ -353,7 +391,10 @@ impl Log {
             }
         }
 
-        let mut state = ProducerReplayState { producers, ..ProducerReplayState::default() };
+        let mut state = ProducerReplayState {
+            producers,
+            ..ProducerReplayState::default()
+        };
         replay_producer_state(
             disk,
             &self.segment_cache,
@@ -388,16 +429,24 @@ pub(crate) fn resume_from_index(
 ) {
     let base_offset = segment.base_offset;
     let relative_end = to_relative_offset(base_offset, end);
-    index.offsets.retain(|entry| entry.relative_offset < relative_end && entry.position < size);
-    let Some(last_entry) = index.offsets.pop() else { return };
+    index
+        .offsets
+        .retain(|entry| entry.relative_offset < relative_end && entry.position < size);
+    let Some(last_entry) = index.offsets.pop() else {
+        return;
+    };
     let position =
         HeaderWalk::from_index_hint(file, base_offset, Some(last_entry), 0, size).position();
     if position != last_entry.position {
         return;
     }
 
-    index.times.retain(|entry| entry.relative_offset <= last_entry.relative_offset);
-    let indexed_end = base_offset.plus(i64::from(last_entry.relative_offset)).next();
+    index
+        .times
+        .retain(|entry| entry.relative_offset <= last_entry.relative_offset);
+    let indexed_end = base_offset
+        .plus(i64::from(last_entry.relative_offset))
+        .next();
     if trust == IndexTrust::Unverified
         && matches!(
             segment.confirms_time_entry(file, LastTimeEntry::from_index(&index), indexed_end, size),
@@ -407,11 +456,12 @@ pub(crate) fn resume_from_index(
         return;
     }
 
-    index.times.retain(|entry| entry.relative_offset < last_entry.relative_offset);
-    let next_offset = index
-        .offsets
-        .last()
-        .map_or(base_offset, |entry| base_offset.plus(i64::from(entry.relative_offset)).next());
+    index
+        .times
+        .retain(|entry| entry.relative_offset < last_entry.relative_offset);
+    let next_offset = index.offsets.last().map_or(base_offset, |entry| {
+        base_offset.plus(i64::from(entry.relative_offset)).next()
+    });
     segment.restore_from_index(index, last_entry.position, next_offset);
 }
 

@@ -170,7 +170,11 @@ fn prepare_batch<'a>(
         added_bytes: options.added_bytes + copied_record_allowance(batch.bytes, config),
         ..options
     };
-    check_size(batch.bytes.len().saturating_sub(options.added_bytes), origin, config)?;
+    check_size(
+        batch.bytes.len().saturating_sub(options.added_bytes),
+        origin,
+        config,
+    )?;
     batch.check_crc()?;
     let header = &batch.header;
     check_header(header, origin)?;
@@ -240,7 +244,11 @@ fn prepare_batch<'a>(
     };
     // Another codec can make the batch larger.
     if target_codec.is_some() {
-        check_size(prepared.len().saturating_sub(options.added_bytes), origin, config)?;
+        check_size(
+            prepared.len().saturating_sub(options.added_bytes),
+            origin,
+            config,
+        )?;
     }
     // After the checks of size, because the headers that the broker adds do not count against the topic's limit.
     if let Some(with_reuse_headers) = with_reuse_headers {
@@ -248,8 +256,15 @@ fn prepare_batch<'a>(
         prepared = recompress(batch, codec, level, &with_reuse_headers)?;
     }
 
-    let attributes = prepared.header.attributes.with_timestamp_type(config.timestamp_type);
-    let max_timestamp = if uses_create_time { max_timestamp } else { now.latest };
+    let attributes = prepared
+        .header
+        .attributes
+        .with_timestamp_type(config.timestamp_type);
+    let max_timestamp = if uses_create_time {
+        max_timestamp
+    } else {
+        now.latest
+    };
     if attributes != prepared.header.attributes || max_timestamp != prepared.header.max_timestamp {
         rewrite_header(&mut prepared, batch, attributes, max_timestamp);
     }
@@ -268,8 +283,17 @@ fn rewrite_header(
         let mut batch_bytes = Vec::with_capacity(prepared.len());
         batch_bytes.extend_from_slice(&prepared.header.to_bytes());
         batch_bytes.extend_from_slice(&prepared.rest);
-        let batch = Batch { header: prepared.header, bytes: &batch_bytes };
-        patched_header(&batch, Offset::ZERO, LeaderEpoch::NONE, attributes, max_timestamp)
+        let batch = Batch {
+            header: prepared.header,
+            bytes: &batch_bytes,
+        };
+        patched_header(
+            &batch,
+            Offset::ZERO,
+            LeaderEpoch::NONE,
+            attributes,
+            max_timestamp,
+        )
     } else {
         prepared.rest = match std::mem::take(&mut prepared.rest) {
             Cow::Borrowed(rest) => {
@@ -278,7 +302,13 @@ fn rewrite_header(
             owned @ Cow::Owned(_) => owned,
         };
         prepared.header_len = HEADER_LEN;
-        patched_header(original, Offset::ZERO, LeaderEpoch::NONE, attributes, max_timestamp)
+        patched_header(
+            original,
+            Offset::ZERO,
+            LeaderEpoch::NONE,
+            attributes,
+            max_timestamp,
+        )
     };
     prepared.header_bytes = header_bytes;
     if let Ok(header) = BatchHeader::parse(&header_bytes) {
@@ -320,19 +350,32 @@ fn recompress<'a>(
 /// A dead letter that is sent back to its topic arrives like any client's record. A client that writes these headers itself gains no more than these bytes.
 #[must_use]
 pub fn copied_record_allowance(batch: &[u8], config: &LogConfig) -> usize {
-    const ALLOWANCE_BY_HEADER: [(&str, usize); 2] =
-        [(records::id::ORIGINAL_ID_HEADER, 80), ("x-last-death-queue", 4 << 10)];
+    const ALLOWANCE_BY_HEADER: [(&str, usize); 2] = [
+        (records::id::ORIGINAL_ID_HEADER, 80),
+        ("x-last-death-queue", 4 << 10),
+    ];
     if batch.len() <= config.max_message_bytes as usize {
         return 0;
     }
 
-    let batch = Batch::parse(batch).ok().filter(|batch| batch.header.codec() == Codec::None);
+    let batch = Batch::parse(batch)
+        .ok()
+        .filter(|batch| batch.header.codec() == Codec::None);
     let Some(Ok(record)) = batch.and_then(|batch| batch.records(batch.record_section()).next())
     else {
         return 0;
     };
-    let has_header = |name: &str| record.headers.clone().any(|(key, _)| key == name.as_bytes());
-    ALLOWANCE_BY_HEADER.iter().filter(|(name, _)| has_header(name)).map(|(_, bytes)| bytes).sum()
+    let has_header = |name: &str| {
+        record
+            .headers
+            .clone()
+            .any(|(key, _)| key == name.as_bytes())
+    };
+    ALLOWANCE_BY_HEADER
+        .iter()
+        .filter(|(name, _)| has_header(name))
+        .map(|(_, bytes)| bytes)
+        .sum()
 }
 
 fn check_size(size: usize, origin: AppendOrigin, config: &LogConfig) -> Result<(), AppendError> {
@@ -358,7 +401,9 @@ fn check_header(header: &BatchHeader, origin: AppendOrigin) -> Result<(), Append
 
     if header.producer_id.is_some() {
         if header.producer_epoch.0 < 0 {
-            return Err(AppendError::invalid("the batch has a producer id, but no producer epoch"));
+            return Err(AppendError::invalid(
+                "the batch has a producer id, but no producer epoch",
+            ));
         }
         if header.base_sequence < 0 && !header.attributes.is_control() {
             return Err(AppendError::invalid(format!(
@@ -372,10 +417,14 @@ fn check_header(header: &BatchHeader, origin: AppendOrigin) -> Result<(), Append
         return Ok(());
     }
     if header.attributes.is_control() {
-        return Err(AppendError::invalid("clients must not write control records"));
+        return Err(AppendError::invalid(
+            "clients must not write control records",
+        ));
     }
     if header.attributes.is_transactional() && header.producer_id.is_none() {
-        return Err(AppendError::invalid("a transactional batch needs a producer id"));
+        return Err(AppendError::invalid(
+            "a transactional batch needs a producer id",
+        ));
     }
 
     if header.base_offset != Offset::ZERO {
@@ -400,8 +449,13 @@ fn invalid_record_error(error: &RecordError) -> AppendError {
     };
 
     let message = error.to_string();
-    let records =
-        index.map(|index| RejectedRecord { index, message: message.clone() }).into_iter().collect();
+    let records = index
+        .map(|index| RejectedRecord {
+            index,
+            message: message.clone(),
+        })
+        .into_iter()
+        .collect();
     AppendError::InvalidRecord { message, records }
 }
 
@@ -463,7 +517,9 @@ fn check_timestamps(
     now: ClockBounds,
 ) -> Result<(), AppendError> {
     let clamp = |ms: u64| i64::try_from(ms).unwrap_or(i64::MAX);
-    let earliest = now.earliest.plus_ms(clamp(config.timestamp_before_max_ms).saturating_neg());
+    let earliest = now
+        .earliest
+        .plus_ms(clamp(config.timestamp_before_max_ms).saturating_neg());
     let latest = now.latest.plus_ms(clamp(config.timestamp_after_max_ms));
     if summary.min_timestamp >= earliest && summary.max_timestamp <= latest {
         return Ok(());

@@ -54,7 +54,9 @@ pub(crate) type DamagedRegions = Option<Arc<Vec<DamagedRegion>>>;
 
 /// The first position at or after `position` that is not in a damaged region.
 fn skip_damaged_regions(damaged_regions: &DamagedRegions, position: u32) -> u32 {
-    let Some(damaged_regions) = damaged_regions else { return position };
+    let Some(damaged_regions) = damaged_regions else {
+        return position;
+    };
     damaged_regions.iter().fold(position, |current, region| {
         if region.position <= current && current < region.end_position {
             region.end_position
@@ -118,8 +120,12 @@ impl<'a> BufferedWalk<'a> {
             return Ok(self.buffer.get(buffer_index..).unwrap_or_default());
         }
 
-        self.buffer.resize(remaining.min(min_len.max(self.read_bytes_min)), 0);
-        if let Err(error) = self.file.read_exact_at(&mut self.buffer, u64::from(self.position)) {
+        self.buffer
+            .resize(remaining.min(min_len.max(self.read_bytes_min)), 0);
+        if let Err(error) = self
+            .file
+            .read_exact_at(&mut self.buffer, u64::from(self.position))
+        {
             // The buffer does not hold valid data now.
             self.buffer.clear();
             return Err(error.into());
@@ -140,7 +146,10 @@ impl<'a> HeaderWalk<'a> {
 
     /// Skips the damaged parts of the file.
     pub fn skipping(self, damaged_regions: DamagedRegions) -> HeaderWalk<'a> {
-        HeaderWalk(BufferedWalk { damaged_regions, ..self.0 })
+        HeaderWalk(BufferedWalk {
+            damaged_regions,
+            ..self.0
+        })
     }
 
     /// Starts iterating over batch headers at the offset index entry `hint`, if the batch that it names really begins there, and otherwise at the position `start`. A damaged index therefore only costs time.
@@ -174,11 +183,16 @@ impl<'a> HeaderWalk<'a> {
 
     /// Returns the position and the header of the next batch.
     pub fn next(&mut self) -> Result<Option<(u32, BatchHeader)>, WalkError> {
-        let Some((position, header, size)) = self.0.peek_header()? else { return Ok(None) };
+        let Some((position, header, size)) = self.0.peek_header()? else {
+            return Ok(None);
+        };
         self.0.position += size;
         // After a large batch, the next is likely to be large too. Its header mostly lies in one page, and a full read takes two.
-        self.0.read_bytes_min =
-            if to_usize(size) > HEADER_READ_BYTES { HEADER_LEN } else { HEADER_READ_BYTES };
+        self.0.read_bytes_min = if to_usize(size) > HEADER_READ_BYTES {
+            HEADER_LEN
+        } else {
+            HEADER_READ_BYTES
+        };
         Ok(Some((position, header)))
     }
 }
@@ -193,23 +207,33 @@ impl<'a> BatchWalk<'a> {
 
     /// Skips the damaged parts of the file.
     pub fn skipping(self, damaged_regions: DamagedRegions) -> BatchWalk<'a> {
-        BatchWalk(BufferedWalk { damaged_regions, ..self.0 })
+        BatchWalk(BufferedWalk {
+            damaged_regions,
+            ..self.0
+        })
     }
 
     /// Reads this many bytes at a time, or one larger batch.
     pub fn with_read_size(self, read_bytes_min: usize) -> BatchWalk<'a> {
-        BatchWalk(BufferedWalk { read_bytes_min, ..self.0 })
+        BatchWalk(BufferedWalk {
+            read_bytes_min,
+            ..self.0
+        })
     }
 
     /// Returns the next batch of the file and its position, after verifying its checksum. `None` at the limit.
     pub fn next(&mut self) -> Result<Option<(u32, Batch<'_>)>, WalkError> {
-        let Some((position, _, size)) = self.0.peek_header()? else { return Ok(None) };
+        let Some((position, _, size)) = self.0.peek_header()? else {
+            return Ok(None);
+        };
         self.0.fill_buffer(to_usize(size))?;
         self.0.position += size;
         let buffer_index = to_usize(position.saturating_sub(self.0.buffer_position));
         let bytes = self.0.buffer.get(buffer_index..).unwrap_or_default();
         let batch = Batch::parse(bytes).map_err(|error| damage_at(position, &error))?;
-        batch.check_crc().map_err(|error| damage_at(position, &error))?;
+        batch
+            .check_crc()
+            .map_err(|error| damage_at(position, &error))?;
         Ok(Some((position, batch)))
     }
 }
@@ -224,14 +248,20 @@ fn checked_batch_size(
     match u32::try_from(needed) {
         Ok(size) if size <= remaining => Ok(size),
         Ok(_) | Err(_) => {
-            let error = BatchError::Truncated { needed, available: to_usize(remaining) };
+            let error = BatchError::Truncated {
+                needed,
+                available: to_usize(remaining),
+            };
             Err(damage_at(position, &error))
         }
     }
 }
 
 pub(crate) fn damage_at(position: u32, error: &BatchError) -> WalkError {
-    WalkError::Damaged { position, what: error.to_string() }
+    WalkError::Damaged {
+        position,
+        what: error.to_string(),
+    }
 }
 
 pub(crate) fn to_usize(number: u32) -> usize {

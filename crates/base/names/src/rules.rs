@@ -38,9 +38,15 @@ pub fn is_valid_topic(text: &str) -> bool {
 /// Whether a text is a valid MQTT topic filter. Every valid topic is one.
 #[must_use]
 pub fn is_valid_filter(text: &str) -> bool {
-    let before_rest = if text == "#" { "" } else { text.strip_suffix("/#").unwrap_or(text) };
+    let before_rest = if text == "#" {
+        ""
+    } else {
+        text.strip_suffix("/#").unwrap_or(text)
+    };
     is_within_limits(text)
-        && before_rest.split('/').all(|level| level == "+" || !has_wildcard(level))
+        && before_rest
+            .split('/')
+            .all(|level| level == "+" || !has_wildcard(level))
 }
 
 /// Whether a filter selects a name. A leading wildcard selects no name that begins with `$`.
@@ -63,6 +69,9 @@ pub fn literal_prefix(filter: &str) -> &str {
 /// Whether an MQTT filter may select a topic below a prefix, or the topic before the prefix's final slash.
 #[must_use]
 pub fn overlaps_prefix(filter: &str, prefix: &str) -> bool {
-    let below = prefix.split_terminator('/').map(Level::Exact).chain([Level::MultiWildcard]);
+    let below = prefix
+        .split_terminator('/')
+        .map(Level::Exact)
+        .chain([Level::MultiWildcard]);
     syntax::overlap::<MqttSyntax>(syntax::levels::<MqttSyntax>(filter), below)
 }

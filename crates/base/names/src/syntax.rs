@@ -63,11 +63,13 @@ pub(crate) fn split_first_level<S: TopicSyntax>(text: &str) -> (&str, Option<&st
 }
 
 pub(crate) fn levels<S: TopicSyntax>(filter: &str) -> impl Iterator<Item = Level<'_>> {
-    filter.split(char::from(S::SEPARATOR)).map(|level| match level {
-        _ if level == S::SINGLE_LEVEL_WILDCARD => Level::SingleWildcard,
-        _ if level == S::MULTI_LEVEL_WILDCARD => Level::MultiWildcard,
-        _ => Level::Exact(level),
-    })
+    filter
+        .split(char::from(S::SEPARATOR))
+        .map(|level| match level {
+            _ if level == S::SINGLE_LEVEL_WILDCARD => Level::SingleWildcard,
+            _ if level == S::MULTI_LEVEL_WILDCARD => Level::MultiWildcard,
+            _ => Level::Exact(level),
+        })
 }
 
 /// Whether the topic filter with the levels `wide` selects every topic that the filter with the levels `narrow` selects.

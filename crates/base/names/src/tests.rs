@@ -29,12 +29,30 @@ fn filters_select_what_the_standard_says() {
 
 #[test]
 fn wildcards_are_whole_levels_and_texts_have_no_control_characters() {
-    for good in ["#", "+", "/", "a/+/b/#", "+/+", " ", "é/\u{feff}", &"/".repeat(LEVELS_MAX - 1)] {
+    for good in [
+        "#",
+        "+",
+        "/",
+        "a/+/b/#",
+        "+/+",
+        " ",
+        "é/\u{feff}",
+        &"/".repeat(LEVELS_MAX - 1),
+    ] {
         assert!(is_valid_filter(good), "{good}");
     }
-    for bad in
-        ["", "a#", "#/a", "#/#", "a+", "a/\0", "\n", "\u{85}", "\u{ffff}", &"/".repeat(LEVELS_MAX)]
-    {
+    for bad in [
+        "",
+        "a#",
+        "#/a",
+        "#/#",
+        "a+",
+        "a/\0",
+        "\n",
+        "\u{85}",
+        "\u{ffff}",
+        &"/".repeat(LEVELS_MAX),
+    ] {
         assert!(!is_valid_filter(bad) && !is_valid_topic(bad), "{bad:?}");
     }
     assert!(!is_valid_topic("a/+") && !is_valid_topic("#"));
@@ -42,7 +60,14 @@ fn wildcards_are_whole_levels_and_texts_have_no_control_characters() {
 
 #[test]
 fn a_placeholder_is_one_level_whatever_it_holds() {
-    let covers = |client, filter| AclPattern { text: "dev/%c/#", user: "u", client }.covers(filter);
+    let covers = |client, filter| {
+        AclPattern {
+            text: "dev/%c/#",
+            user: "u",
+            client,
+        }
+        .covers(filter)
+    };
     assert!(covers("7", "dev/7/temp") && covers("7", "dev/7/#") && covers("7", "dev/7/+"));
     assert!(!covers("7", "dev/8/temp") && !covers("7", "dev/+/temp") && !covers("7", "#"));
     assert!(!covers("+", "dev/+/temp") && !covers("#", "dev/#") && !covers("7/a", "dev/7/a"));

@@ -69,8 +69,10 @@ impl<T, S: TopicSyntax> FilterTrie<T, S> {
                 change(&mut self.multi_wildcard_value)
             }
             Some((level, path)) if level == S::SINGLE_LEVEL_WILDCARD => {
-                let result =
-                    self.single_wildcard_child.get_or_insert_default().update_below(path, change);
+                let result = self
+                    .single_wildcard_child
+                    .get_or_insert_default()
+                    .update_below(path, change);
                 self.single_wildcard_child.take_if(|child| child.is_empty());
                 result
             }
@@ -114,8 +116,11 @@ impl<T, S: TopicSyntax> FilterTrie<T, S> {
             return self.value.iter().for_each(visit);
         };
 
-        let wildcard_child =
-            if wildcards_match { self.single_wildcard_child.as_deref() } else { None };
+        let wildcard_child = if wildcards_match {
+            self.single_wildcard_child.as_deref()
+        } else {
+            None
+        };
         for child in wildcard_child.into_iter().chain(self.children.get(level)) {
             child.for_each_match_below(path, hidden_levels.saturating_sub(1), visit);
         }
@@ -139,8 +144,11 @@ impl<T, S: TopicSyntax> FilterTrie<T, S> {
         let Some((level, prefix)) = prefix.split_once(char::from(S::SEPARATOR)) else {
             return !self.is_empty();
         };
-        let mut children =
-            self.single_wildcard_child.as_deref().into_iter().chain(self.children.get(level));
+        let mut children = self
+            .single_wildcard_child
+            .as_deref()
+            .into_iter()
+            .chain(self.children.get(level));
         self.multi_wildcard_value.is_some()
             || children.any(|child| Self::overlaps_prefix(child, prefix))
     }

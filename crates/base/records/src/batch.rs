@@ -38,7 +38,10 @@ impl<'a> Batch<'a> {
         let needed = header.size_in_bytes();
         match bytes.get(..needed) {
             Some(bytes) => Ok(Self { header, bytes }),
-            None => Err(BatchError::Truncated { needed, available: bytes.len() }),
+            None => Err(BatchError::Truncated {
+                needed,
+                available: bytes.len(),
+            }),
         }
     }
 
@@ -52,7 +55,11 @@ impl<'a> Batch<'a> {
     pub fn check_crc(&self) -> Result<(), BatchError> {
         let computed = crc::crc32c(self.bytes.get(ATTRIBUTES..).unwrap_or_default());
         let stored = self.header.crc;
-        if stored == computed { Ok(()) } else { Err(BatchError::BadCrc { stored, computed }) }
+        if stored == computed {
+            Ok(())
+        } else {
+            Err(BatchError::BadCrc { stored, computed })
+        }
     }
 
     /// Returns the uncompressed record section. It is borrowed if the batch is not compressed. Otherwise it is decompressed, which fails if the result exceeds `bytes_max`.
@@ -74,7 +81,9 @@ impl<'a> Batch<'a> {
 #[must_use]
 #[inline]
 pub fn has_reserved_producer(batch: &[u8]) -> bool {
-    let id = batch.get(PRODUCER_ID..).and_then(|bytes| bytes.first_chunk());
+    let id = batch
+        .get(PRODUCER_ID..)
+        .and_then(|bytes| bytes.first_chunk());
     id.is_some_and(|id| ProducerId(i64::from_be_bytes(*id)).is_reserved())
 }
 
@@ -86,8 +95,12 @@ pub fn with_producer(
     base_sequence: i32,
 ) -> Result<bytes::Bytes, BatchError> {
     let batch = Batch::parse(batch)?;
-    let header =
-        BatchHeader { producer_id: Some(id), producer_epoch, base_sequence, ..batch.header };
+    let header = BatchHeader {
+        producer_id: Some(id),
+        producer_epoch,
+        base_sequence,
+        ..batch.header
+    };
     Ok(with_header(&batch, &header))
 }
 
@@ -101,8 +114,13 @@ pub fn with_transactional_producer(
     let batch = Batch::parse(batch)?;
     let producer_id = Some(id);
     let attributes = batch.header.attributes.with_transactional(true);
-    let header =
-        BatchHeader { attributes, producer_id, producer_epoch, base_sequence, ..batch.header };
+    let header = BatchHeader {
+        attributes,
+        producer_id,
+        producer_epoch,
+        base_sequence,
+        ..batch.header
+    };
     Ok(with_header(&batch, &header))
 }
 
@@ -119,7 +137,11 @@ fn with_header(batch: &Batch<'_>, header: &BatchHeader) -> bytes::Bytes {
 /// [`BatchError::Truncated`], unless [`Batches::tolerating_partial_tail`] is used.
 #[must_use]
 pub fn batches(bytes: &[u8]) -> Batches<'_> {
-    Batches { rest: bytes, position: 0, tolerate_partial_tail: false }
+    Batches {
+        rest: bytes,
+        position: 0,
+        tolerate_partial_tail: false,
+    }
 }
 
 /// The iterator returned by [`batches`].

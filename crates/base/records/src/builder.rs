@@ -134,8 +134,10 @@ impl BatchBuilder {
     /// Sets the timestamp of all records to the append time.
     #[must_use]
     pub fn append_time(mut self, now: Timestamp) -> Self {
-        self.header.attributes =
-            self.header.attributes.with_timestamp_type(TimestampType::LogAppendTime);
+        self.header.attributes = self
+            .header
+            .attributes
+            .with_timestamp_type(TimestampType::LogAppendTime);
         self.header.max_timestamp = now;
         self
     }

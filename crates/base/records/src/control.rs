@@ -119,13 +119,20 @@ impl EndTxnMarker {
         if version < 0 {
             return Err(ControlError::BadValueVersion { version });
         }
-        Ok(Self { committed, coordinator_epoch: i32::from_be_bytes([c, d, e, f]) })
+        Ok(Self {
+            committed,
+            coordinator_epoch: i32::from_be_bytes([c, d, e, f]),
+        })
     }
 
     /// The kind of this marker's control record.
     #[must_use]
     pub const fn kind(&self) -> ControlKind {
-        if self.committed { ControlKind::Commit } else { ControlKind::Abort }
+        if self.committed {
+            ControlKind::Commit
+        } else {
+            ControlKind::Abort
+        }
     }
 
     /// Encodes the value of the control record.
@@ -142,16 +149,26 @@ mod tests {
     use super::*;
 
     fn record<'a>(key: Option<&'a [u8]>, value: Option<&'a [u8]>) -> Record<'a> {
-        Record { key, value, ..Record::default() }
+        Record {
+            key,
+            value,
+            ..Record::default()
+        }
     }
 
     #[test]
     fn marker_round_trips() {
         for committed in [false, true] {
-            let marker = EndTxnMarker { committed, coordinator_epoch: 77 };
+            let marker = EndTxnMarker {
+                committed,
+                coordinator_epoch: 77,
+            };
             let key = marker.kind().key();
             let value = marker.value();
-            assert_eq!(EndTxnMarker::parse(&record(Some(&key), Some(&value))), Ok(marker));
+            assert_eq!(
+                EndTxnMarker::parse(&record(Some(&key), Some(&value))),
+                Ok(marker)
+            );
         }
         assert_eq!(ControlKind::Commit.key(), [0, 0, 0, 1]);
     }
@@ -161,11 +178,26 @@ mod tests {
         let commit = ControlKind::Commit.key();
         let cases = [
             (record(None, None), ControlError::ShortKey { len: 0 }),
-            (record(Some(&[0, 0, 0]), None), ControlError::ShortKey { len: 3 }),
-            (record(Some(&[0xff, 0xff, 0, 1]), None), ControlError::BadKeyVersion { version: -1 }),
-            (record(Some(&[0, 0, 0, 2]), None), ControlError::NotAMarker { kind: 2 }),
-            (record(Some(&commit), None), ControlError::ShortValue { len: 0 }),
-            (record(Some(&commit), Some(&[0; 5])), ControlError::ShortValue { len: 5 }),
+            (
+                record(Some(&[0, 0, 0]), None),
+                ControlError::ShortKey { len: 3 },
+            ),
+            (
+                record(Some(&[0xff, 0xff, 0, 1]), None),
+                ControlError::BadKeyVersion { version: -1 },
+            ),
+            (
+                record(Some(&[0, 0, 0, 2]), None),
+                ControlError::NotAMarker { kind: 2 },
+            ),
+            (
+                record(Some(&commit), None),
+                ControlError::ShortValue { len: 0 },
+            ),
+            (
+                record(Some(&commit), Some(&[0; 5])),
+                ControlError::ShortValue { len: 5 },
+            ),
         ];
         for (record, expected) in cases {
             assert_eq!(EndTxnMarker::parse(&record), Err(expected), "{record:?}");

@@ -79,7 +79,10 @@ impl StateRange {
     pub fn from_fields(
         (first_offset, last_offset, state, delivery_count, (token, hold_until_ms)): StateBatchFields,
     ) -> Option<StateRange> {
-        let hold = (hold_until_ms > 0).then_some(Hold { token, until: Timestamp(hold_until_ms) });
+        let hold = (hold_until_ms > 0).then_some(Hold {
+            token,
+            until: Timestamp(hold_until_ms),
+        });
         let progress = match state {
             AVAILABLE => RecordDeliveryState::Failed(delivery_count, hold),
             ARCHIVING => RecordDeliveryState::Dead(delivery_count),
@@ -100,7 +103,13 @@ impl StateRange {
             RecordDeliveryState::Done => (ACKNOWLEDGED, 1, None),
         };
         let hold = hold.map_or((0, 0), |hold| (hold.token, hold.until.0));
-        (self.offsets.start.0, (self.offsets.end - 1).0, state, delivery_count, hold)
+        (
+            self.offsets.start.0,
+            (self.offsets.end - 1).0,
+            state,
+            delivery_count,
+            hold,
+        )
     }
 }
 
@@ -125,7 +134,12 @@ impl QueueState {
     /// Creates a state that only identifies the queue: it has no epochs, no start and no ranges.
     #[must_use]
     pub fn empty(id: QueueId) -> QueueState {
-        QueueState { id, state_epoch: -1, leader_epoch: LeaderEpoch::NONE, ..QueueState::default() }
+        QueueState {
+            id,
+            state_epoch: -1,
+            leader_epoch: LeaderEpoch::NONE,
+            ..QueueState::default()
+        }
     }
 
     /// The start as Kafka encodes it.
@@ -137,7 +151,10 @@ impl QueueState {
     /// Sets the start from Kafka's encoding.
     #[must_use]
     pub fn with_encoded_start_offset(self, start_offset: i64) -> QueueState {
-        QueueState { start: (start_offset >= 0).then_some(Offset(start_offset)), ..self }
+        QueueState {
+            start: (start_offset >= 0).then_some(Offset(start_offset)),
+            ..self
+        }
     }
 }
 

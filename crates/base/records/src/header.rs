@@ -190,7 +190,10 @@ impl Attributes {
     /// Returns the attributes with another timestamp type.
     #[must_use]
     pub const fn with_timestamp_type(self, timestamp_type: TimestampType) -> Self {
-        self.with(Self::LOG_APPEND_TIME, matches!(timestamp_type, TimestampType::LogAppendTime))
+        self.with(
+            Self::LOG_APPEND_TIME,
+            matches!(timestamp_type, TimestampType::LogAppendTime),
+        )
     }
 
     /// Returns the attributes with the transactional bit set or cleared.
@@ -216,7 +219,11 @@ impl Attributes {
     }
 
     const fn with(self, bit: i16, on: bool) -> Self {
-        if on { Self(self.0 | bit) } else { Self(self.0 & !bit) }
+        if on {
+            Self(self.0 | bit)
+        } else {
+            Self(self.0 & !bit)
+        }
     }
 }
 
@@ -279,18 +286,24 @@ impl BatchHeader {
         check_magic(magic)?;
         let batch_length = i32::from_be_bytes(field::<BATCH_LENGTH, 4>(header));
         if batch_length < LENGTH_MIN {
-            return Err(BatchError::BadLength { length: batch_length });
+            return Err(BatchError::BadLength {
+                length: batch_length,
+            });
         }
 
         let attributes = Attributes::from_bits(i16::from_be_bytes(field::<ATTRIBUTES, 2>(header)))?;
         let last_offset_delta = i32::from_be_bytes(field::<LAST_OFFSET_DELTA, 4>(header));
         if last_offset_delta < 0 {
-            return Err(BatchError::NegativeOffsetDelta { delta: last_offset_delta });
+            return Err(BatchError::NegativeOffsetDelta {
+                delta: last_offset_delta,
+            });
         }
 
         let record_count = i32::from_be_bytes(field::<RECORD_COUNT, 4>(header));
         if record_count < 0 {
-            return Err(BatchError::NegativeRecordCount { count: record_count });
+            return Err(BatchError::NegativeRecordCount {
+                count: record_count,
+            });
         }
 
         let producer_id = i64::from_be_bytes(field::<PRODUCER_ID, 8>(header));
@@ -315,11 +328,15 @@ impl BatchHeader {
 
     /// Returns the error for bytes that are shorter than a v2 header. A batch in an old format may be that short, so if the magic byte is there, this reports the old format rather than a truncated batch.
     fn short_header_error(bytes: &[u8]) -> BatchError {
-        match bytes.get(MAGIC).map(|&magic| check_magic(magic.cast_signed())) {
+        match bytes
+            .get(MAGIC)
+            .map(|&magic| check_magic(magic.cast_signed()))
+        {
             Some(Err(error)) => error,
-            Some(Ok(())) | None => {
-                BatchError::Truncated { needed: HEADER_LEN, available: bytes.len() }
-            }
+            Some(Ok(())) | None => BatchError::Truncated {
+                needed: HEADER_LEN,
+                available: bytes.len(),
+            },
         }
     }
 

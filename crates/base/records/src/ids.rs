@@ -95,7 +95,9 @@ impl LeaderEpoch {
     #[must_use]
     pub fn first_of_next_era(self) -> Option<LeaderEpoch> {
         let next = i32::from(self.era()) + 1;
-        (next + 1).checked_mul(1 << Self::ERA_BITS).map(|_| LeaderEpoch(next << Self::ERA_BITS))
+        (next + 1)
+            .checked_mul(1 << Self::ERA_BITS)
+            .map(|_| LeaderEpoch(next << Self::ERA_BITS))
     }
 }
 

@@ -28,7 +28,11 @@ pub fn patched_prefix(
     base_offset: Offset,
     leader_epoch: LeaderEpoch,
 ) -> [u8; PREFIX_LEN] {
-    let header = BatchHeader { base_offset, leader_epoch, ..batch.header };
+    let header = BatchHeader {
+        base_offset,
+        leader_epoch,
+        ..batch.header
+    };
     let mut prefix = [0; PREFIX_LEN];
     for (to, from) in prefix.iter_mut().zip(header.to_bytes()) {
         *to = from;
@@ -46,8 +50,13 @@ pub fn patched_header(
     attributes: Attributes,
     max_timestamp: Timestamp,
 ) -> [u8; HEADER_LEN] {
-    let mut header =
-        BatchHeader { base_offset, leader_epoch, attributes, max_timestamp, ..batch.header };
+    let mut header = BatchHeader {
+        base_offset,
+        leader_epoch,
+        attributes,
+        max_timestamp,
+        ..batch.header
+    };
     header.crc = header_crc(&header, batch.record_section());
     header.to_bytes()
 }
@@ -61,7 +70,10 @@ pub fn append_time_header(
     leader_epoch: LeaderEpoch,
     now: Timestamp,
 ) -> [u8; HEADER_LEN] {
-    let attributes = batch.header.attributes.with_timestamp_type(TimestampType::LogAppendTime);
+    let attributes = batch
+        .header
+        .attributes
+        .with_timestamp_type(TimestampType::LogAppendTime);
     patched_header(batch, base_offset, leader_epoch, attributes, now)
 }
 

@@ -26,7 +26,9 @@ pub fn recompress(
     level: Option<i32>,
     cap: usize,
 ) -> Result<Vec<u8>, RecompressError> {
-    let records = batch.uncompressed_records(cap).map_err(RecompressError::Decompress)?;
+    let records = batch
+        .uncompressed_records(cap)
+        .map_err(RecompressError::Decompress)?;
     Ok(recompress_section(batch, codec, level, &records)?)
 }
 

@@ -185,7 +185,11 @@ impl<'a> Records<'a> {
     /// Iterates over the `count` records in the uncompressed section `bytes`.
     #[must_use]
     pub fn new(bytes: &'a [u8], count: i32) -> Self {
-        Self { rest: bytes, count, index: 0 }
+        Self {
+            rest: bytes,
+            count,
+            index: 0,
+        }
     }
 
     /// The bytes after the records returned so far.
@@ -198,7 +202,10 @@ impl<'a> Records<'a> {
     fn read(&mut self) -> Result<Record<'a>, RecordError> {
         let index = self.index;
         if self.rest.is_empty() {
-            return Err(RecordError::TooFew { declared: self.count, found: index });
+            return Err(RecordError::TooFew {
+                declared: self.count,
+                found: index,
+            });
         }
 
         let len = varint::read_i32(&mut self.rest)
@@ -250,7 +257,10 @@ fn parse_record_body(mut body: &[u8], index: i32) -> Result<Record<'_>, RecordEr
         return Err(bad_field(Field::HeaderCount));
     }
 
-    let headers = Headers { raw: body, count: header_count };
+    let headers = Headers {
+        raw: body,
+        count: header_count,
+    };
     for _ in 0..header_count {
         let key = read_bytes(body).map_err(|Malformed| bad_field(Field::HeaderKey))?;
         // A header's key cannot be null.
@@ -261,7 +271,13 @@ fn parse_record_body(mut body: &[u8], index: i32) -> Result<Record<'_>, RecordEr
     if !body.is_empty() {
         return Err(RecordError::LongRecord { index });
     }
-    Ok(Record { offset_delta, timestamp_delta, key, value, headers })
+    Ok(Record {
+        offset_delta,
+        timestamp_delta,
+        key,
+        value,
+        headers,
+    })
 }
 
 struct Malformed;
@@ -300,7 +316,10 @@ pub fn check_records(bytes: &[u8], header: &BatchHeader) -> Result<RecordsSummar
     let count = header.record_count;
     if header.last_offset_delta != count.saturating_sub(1).max(0) {
         let last_offset_delta = header.last_offset_delta;
-        return Err(RecordError::BadLastOffsetDelta { count, last_offset_delta });
+        return Err(RecordError::BadLastOffsetDelta {
+            count,
+            last_offset_delta,
+        });
     }
 
     let mut summary = RecordsSummary {
@@ -315,7 +334,10 @@ pub fn check_records(bytes: &[u8], header: &BatchHeader) -> Result<RecordsSummar
     for (index, record) in (0_i32..).zip(records.by_ref()) {
         let record = record?;
         if record.offset_delta != index {
-            return Err(RecordError::BadOffsetDelta { index, delta: record.offset_delta });
+            return Err(RecordError::BadOffsetDelta {
+                index,
+                delta: record.offset_delta,
+            });
         }
 
         let timestamp = record.timestamp(header);
@@ -337,7 +359,10 @@ pub fn check_records(bytes: &[u8], header: &BatchHeader) -> Result<RecordsSummar
 
     match records.rest() {
         [] => Ok(summary),
-        rest => Err(RecordError::TrailingBytes { declared: count, bytes: rest.len() }),
+        rest => Err(RecordError::TrailingBytes {
+            declared: count,
+            bytes: rest.len(),
+        }),
     }
 }
 

@@ -34,8 +34,16 @@ mod tests {
             (i32::MAX - 1, 4, 2),
             (i32::MAX, i32::MAX, i32::MAX - 1),
         ] {
-            assert_eq!(super::add(sequence, records), expected, "{sequence} + {records}");
-            assert_eq!(super::sub(expected, records), sequence, "{expected} - {records}");
+            assert_eq!(
+                super::add(sequence, records),
+                expected,
+                "{sequence} + {records}"
+            );
+            assert_eq!(
+                super::sub(expected, records),
+                sequence,
+                "{expected} - {records}"
+            );
         }
     }
 }

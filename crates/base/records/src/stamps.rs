@@ -66,9 +66,17 @@ impl ProducerIdentity<'_> {
             // The AMQP `user-id` property has to name the authenticated user.
             Some(StampRule::MatchesUserId) => match Properties::parse(value.unwrap_or_default()) {
                 Ok(properties)
-                    if properties.user_id.is_some_and(|id| id != self.user.as_bytes()) =>
+                    if properties
+                        .user_id
+                        .is_some_and(|id| id != self.user.as_bytes()) =>
                 {
-                    HeaderAction::Replace(Properties { user_id: None, ..properties }.encode())
+                    HeaderAction::Replace(
+                        Properties {
+                            user_id: None,
+                            ..properties
+                        }
+                        .encode(),
+                    )
                 }
                 // Consumers ignore malformed properties.
                 Ok(_) | Err(_) => HeaderAction::Keep,
@@ -84,18 +92,25 @@ pub fn remove_forged_stamps(
     producer: ProducerIdentity<'_>,
 ) -> Option<Vec<u8>> {
     let is_kept = |header| matches!(producer.check_header(header), HeaderAction::Keep);
-    if records.clone().flatten().flat_map(|record| record.headers).all(is_kept) {
+    if records
+        .clone()
+        .flatten()
+        .flat_map(|record| record.headers)
+        .all(is_kept)
+    {
         return None;
     }
 
     let mut section = Vec::with_capacity(records.rest().len());
     for record in records.flatten() {
         let headers =
-            record.headers.filter_map(|(name, value)| match producer.check_header((name, value)) {
-                HeaderAction::Keep => Some((name, value.map(Cow::Borrowed))),
-                HeaderAction::Remove => None,
-                HeaderAction::Replace(value) => Some((name, Some(Cow::Owned(value)))),
-            });
+            record
+                .headers
+                .filter_map(|(name, value)| match producer.check_header((name, value)) {
+                    HeaderAction::Keep => Some((name, value.map(Cow::Borrowed))),
+                    HeaderAction::Remove => None,
+                    HeaderAction::Replace(value) => Some((name, Some(Cow::Owned(value)))),
+                });
         write_record(&mut section, &record, headers);
     }
     Some(section)
@@ -127,7 +142,9 @@ pub fn write_record<'a, V: AsRef<[u8]>>(
 }
 
 fn put_bytes(out: &mut Vec<u8>, bytes: Option<&[u8]>) {
-    let Some(bytes) = bytes else { return varint::write_i32(out, -1) };
+    let Some(bytes) = bytes else {
+        return varint::write_i32(out, -1);
+    };
     varint::write_i32(out, i32::try_from(bytes.len()).unwrap_or(i32::MAX));
     out.extend_from_slice(bytes);
 }
@@ -168,7 +185,11 @@ pub fn dead_letter_sources<'a>(
 ) -> String {
     let earlier = source_topics(headers).filter(|source| *source != topic);
     let list = Vec::from_iter(earlier.chain([topic])).join(",");
-    if list.len() > SOURCES_BYTES_MAX { UNKNOWN_SOURCE.to_owned() } else { list }
+    if list.len() > SOURCES_BYTES_MAX {
+        UNKNOWN_SOURCE.to_owned()
+    } else {
+        list
+    }
 }
 
 #[cfg(test)]

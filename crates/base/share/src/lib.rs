@@ -14,7 +14,9 @@ pub fn fits_user_limit(
     requested: usize,
     user_usage: impl FnOnce() -> usize,
 ) -> bool {
-    let Some(free) = max.checked_sub(used.saturating_add(requested)) else { return false };
+    let Some(free) = max.checked_sub(used.saturating_add(requested)) else {
+        return false;
+    };
     let fits = |usage: usize| (usage + requested).saturating_sub(1) / 9 <= free;
     fits(used) || fits(user_usage())
 }
@@ -80,7 +82,9 @@ pub fn values_with_prefix<'a, T>(
 ) -> impl Iterator<Item = &'a T> {
     acl_prefix.into_iter().flat_map(|prefix| {
         let entries = by_name.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
-        entries.take_while(move |(name, _)| name.starts_with(prefix)).map(|(_, value)| value)
+        entries
+            .take_while(move |(name, _)| name.starts_with(prefix))
+            .map(|(_, value)| value)
     })
 }
 

@@ -76,8 +76,15 @@ impl NatsProtocolError {
 /// Parses the first operation of the NATS protocol in `bytes`, without copying. If it is incomplete, returns how many bytes it can have at most. `payload_max` includes the headers.
 pub fn parse(bytes: &[u8], payload_max: usize) -> Result<ParseOutcome<'_>, NatsProtocolError> {
     // `CONNECT` and `INFO` carry JSON. `MSG` and `HMSG` may be long too, because a server adds the subscription id to the line that a publisher has sent.
-    let may_be_long = matches!(bytes, [b'C' | b'c' | b'I' | b'i' | b'M', ..] | [b'H', b'M', ..]);
-    let line_max = if may_be_long { JSON_BYTES_MAX } else { LINE_BYTES_MAX } + 2;
+    let may_be_long = matches!(
+        bytes,
+        [b'C' | b'c' | b'I' | b'i' | b'M', ..] | [b'H', b'M', ..]
+    );
+    let line_max = if may_be_long {
+        JSON_BYTES_MAX
+    } else {
+        LINE_BYTES_MAX
+    } + 2;
     let Some(end) = memchr::memchr(b'\n', bytes.get(..line_max).unwrap_or(bytes)) else {
         return if bytes.len() < line_max {
             Ok(ParseOutcome::Incomplete(line_max))
@@ -85,19 +92,32 @@ pub fn parse(bytes: &[u8], payload_max: usize) -> Result<ParseOutcome<'_>, NatsP
             Err(NatsProtocolError::LineTooLong)
         };
     };
-    let (line, body) =
-        bytes.split_at_checked(end + 1).ok_or(NatsProtocolError::UnknownOperation)?;
-    let verb_len = line.iter().position(|byte| is_space(byte) || *byte == b'{').unwrap_or(end);
-    let (verb, rest) =
-        line.split_at_checked(verb_len).ok_or(NatsProtocolError::UnknownOperation)?;
+    let (line, body) = bytes
+        .split_at_checked(end + 1)
+        .ok_or(NatsProtocolError::UnknownOperation)?;
+    let verb_len = line
+        .iter()
+        .position(|byte| is_space(byte) || *byte == b'{')
+        .unwrap_or(end);
+    let (verb, rest) = line
+        .split_at_checked(verb_len)
+        .ok_or(NatsProtocolError::UnknownOperation)?;
     // No verb is longer than `CONNECT`.
     let mut upper_verb = [0; 7];
-    let upper_verb = upper_verb.get_mut(..verb.len()).ok_or(NatsProtocolError::UnknownOperation)?;
-    upper_verb.iter_mut().zip(verb).for_each(|(to, from)| *to = from.to_ascii_uppercase());
+    let upper_verb = upper_verb
+        .get_mut(..verb.len())
+        .ok_or(NatsProtocolError::UnknownOperation)?;
+    upper_verb
+        .iter_mut()
+        .zip(verb)
+        .for_each(|(to, from)| *to = from.to_ascii_uppercase());
 
     let mut words = [&[][..]; 6];
     let mut count = 0;
-    for (slot, word) in words.iter_mut().zip(rest.split(is_space).filter(|word| !word.is_empty())) {
+    for (slot, word) in words
+        .iter_mut()
+        .zip(rest.split(is_space).filter(|word| !word.is_empty()))
+    {
         *slot = word;
         count += 1;
     }
@@ -130,15 +150,22 @@ pub fn parse(bytes: &[u8], payload_max: usize) -> Result<ParseOutcome<'_>, NatsP
         .ok_or(NatsProtocolError::UnknownOperation)?;
     let total_len = line.len().saturating_add(len).saturating_add(2);
     let (headers, payload) = match body.split_at_checked(len) {
-        Some((content, [b'\r', b'\n', ..])) => {
-            content.split_at_checked(header_len).ok_or(NatsProtocolError::UnknownOperation)?
-        }
+        Some((content, [b'\r', b'\n', ..])) => content
+            .split_at_checked(header_len)
+            .ok_or(NatsProtocolError::UnknownOperation)?,
         None | Some((_, [] | [b'\r'])) => return Ok(ParseOutcome::Incomplete(total_len)),
         Some(_) => return Err(NatsProtocolError::UnknownOperation),
     };
-    let message = Message { subject: decode_word(subject), reply, headers, payload };
+    let message = Message {
+        subject: decode_word(subject),
+        reply,
+        headers,
+        payload,
+    };
     Ok(ParseOutcome::Complete(
-        sid.map_or(NatsOp::Publish(message), |sid| NatsOp::Deliver(sid, message)),
+        sid.map_or(NatsOp::Publish(message), |sid| {
+            NatsOp::Deliver(sid, message)
+        }),
         total_len,
     ))
 }
@@ -150,12 +177,16 @@ fn parse_control_op<'a>(
     rest: &'a [u8],
 ) -> Result<NatsOp<'a>, NatsProtocolError> {
     Ok(match (verb, words) {
-        (b"SUB", [filter, sid]) => {
-            NatsOp::Subscribe { filter: decode_word(filter), queue: None, sid }
-        }
-        (b"SUB", [filter, queue, sid]) => {
-            NatsOp::Subscribe { filter: decode_word(filter), queue: Some(decode_word(queue)), sid }
-        }
+        (b"SUB", [filter, sid]) => NatsOp::Subscribe {
+            filter: decode_word(filter),
+            queue: None,
+            sid,
+        },
+        (b"SUB", [filter, queue, sid]) => NatsOp::Subscribe {
+            filter: decode_word(filter),
+            queue: Some(decode_word(queue)),
+            sid,
+        },
         // A maximum of 0 messages unsubscribes at once.
         (b"UNSUB", [sid]) => NatsOp::Unsubscribe(sid, 0),
         (b"UNSUB", [sid, max]) => NatsOp::Unsubscribe(sid, parse_decimal(max).unwrap_or(0)),
@@ -180,20 +211,31 @@ fn decode_word(word: &[u8]) -> &str {
 
 fn parse_decimal(word: &[u8]) -> Result<u64, NatsProtocolError> {
     word.iter().try_fold(0_u64, |sum, digit| match digit {
-        b'0'..=b'9' => Ok(sum.saturating_mul(10).saturating_add(u64::from(digit - b'0'))),
+        b'0'..=b'9' => Ok(sum
+            .saturating_mul(10)
+            .saturating_add(u64::from(digit - b'0'))),
         _ => Err(NatsProtocolError::UnknownOperation),
     })
 }
 
 /// Writes the NATS control line and the headers of a message, but not its payload: as `MSG` if there is a subscription id `sid`, and as `PUB` otherwise. With headers, these become `HMSG` and `HPUB`.
 pub fn put_head(out: &mut Vec<u8>, sid: Option<&[u8]>, message: &Message<'_>) {
-    let Message { subject, reply, headers, payload } = message;
+    let Message {
+        subject,
+        reply,
+        headers,
+        payload,
+    } = message;
     if !headers.is_empty() {
         out.push(b'H');
     }
 
     out.extend_from_slice(if sid.is_some() { b"MSG " } else { b"PUB " });
-    for word in [subject.as_bytes(), sid.unwrap_or_default(), reply.as_bytes()] {
+    for word in [
+        subject.as_bytes(),
+        sid.unwrap_or_default(),
+        reply.as_bytes(),
+    ] {
         if !word.is_empty() {
             out.extend_from_slice(word);
             out.push(b' ');

@@ -52,10 +52,12 @@ pub const ID: &str = "Walser-Id";
 /// Iterates over the names and values of a NATS header block, without the spaces around them.
 pub fn entries(block: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
     let lines = block.split(|byte| matches!(byte, b'\r' | b'\n'));
-    lines.filter(|line| !line.starts_with(VERSION.as_bytes())).filter_map(|line| {
-        let (name, value) = line.split_at_checked(memchr::memchr(b':', line)?)?;
-        Some((name.trim_ascii(), value.get(1..)?.trim_ascii()))
-    })
+    lines
+        .filter(|line| !line.starts_with(VERSION.as_bytes()))
+        .filter_map(|line| {
+            let (name, value) = line.split_at_checked(memchr::memchr(b':', line)?)?;
+            Some((name.trim_ascii(), value.get(1..)?.trim_ascii()))
+        })
 }
 
 /// The values of a name, in any case.
@@ -74,8 +76,11 @@ pub fn get<'a>(block: &'a [u8], name: &'a str) -> Option<&'a str> {
 /// Whether a NATS message only requests a trace of where it would go, and must reach nobody. As in nats-server, that needs a destination for the trace.
 #[must_use]
 pub fn is_trace_only(block: &[u8]) -> bool {
-    let is_on =
-        |value: &str| ["1", "true", "on"].iter().any(|word| value.eq_ignore_ascii_case(word));
+    let is_on = |value: &str| {
+        ["1", "true", "on"]
+            .iter()
+            .any(|word| value.eq_ignore_ascii_case(word))
+    };
     !block.is_empty()
         && get(block, "Nats-Trace-Only").is_some_and(is_on)
         && get(block, "Nats-Trace-Dest").is_some()
@@ -91,9 +96,11 @@ pub fn is_no_responders(block: &[u8]) -> bool {
 #[must_use]
 pub fn is_reserved(name: &[u8]) -> bool {
     let mut visible = name.iter().filter(|byte| byte.is_ascii_graphic());
-    RESERVED_PREFIX
-        .iter()
-        .all(|expected| visible.next().is_some_and(|byte| byte.eq_ignore_ascii_case(expected)))
+    RESERVED_PREFIX.iter().all(|expected| {
+        visible
+            .next()
+            .is_some_and(|byte| byte.eq_ignore_ascii_case(expected))
+    })
 }
 
 /// Whether a caller may send a header.
@@ -115,7 +122,10 @@ pub fn without_reserved(block: &[u8]) -> Cow<'_, [u8]> {
     if has_clean_version_line && entries(block).all(|(name, _)| is_allowed(name)) {
         block.into()
     } else {
-        HeaderBlockBuilder::default().with_matching(block, is_allowed).finish().into()
+        HeaderBlockBuilder::default()
+            .with_matching(block, is_allowed)
+            .finish()
+            .into()
     }
 }
 
@@ -123,13 +133,22 @@ pub fn without_reserved(block: &[u8]) -> Cow<'_, [u8]> {
 #[must_use]
 pub fn sanitize_reply(block: &[u8]) -> Vec<u8> {
     let is_reserved_error_code = |name: &[u8], value: &[u8]| {
-        let code = str::from_utf8(value).ok().and_then(|text| text.parse::<u16>().ok());
+        let code = str::from_utf8(value)
+            .ok()
+            .and_then(|text| text.parse::<u16>().ok());
         name.eq_ignore_ascii_case(ERROR_CODE.as_bytes()) && matches!(code, Some(503 | 504))
     };
     let unreserved = entries(block).filter(|(name, _)| !is_reserved(name));
     unreserved
         .fold(HeaderBlockBuilder::default(), |block, (name, value)| {
-            block.with(name, if is_reserved_error_code(name, value) { b"500" } else { value })
+            block.with(
+                name,
+                if is_reserved_error_code(name, value) {
+                    b"500"
+                } else {
+                    value
+                },
+            )
         })
         .finish()
 }
@@ -137,7 +156,10 @@ pub fn sanitize_reply(block: &[u8]) -> Vec<u8> {
 /// A block that reports a failure in the manner of the services API.
 #[must_use]
 pub fn error_block(code: u16, text: &str) -> Vec<u8> {
-    HeaderBlockBuilder::default().with(ERROR_CODE, code.to_string()).with(ERROR, text).finish()
+    HeaderBlockBuilder::default()
+        .with(ERROR_CODE, code.to_string())
+        .with(ERROR, text)
+        .finish()
 }
 
 /// Builds the NATS header block that reports a failed request to its caller. `code` is 503 if the request did not run, 504 if nobody knows, and another one if a retry cannot help.
@@ -162,16 +184,24 @@ impl HeaderBlockBuilder {
     pub fn with(mut self, name: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> HeaderBlockBuilder {
         let name = name.as_ref();
         let value = value.as_ref();
-        if !name.is_empty() && name.iter().all(|byte| byte.is_ascii_graphic() && *byte != b':') {
+        if !name.is_empty()
+            && name
+                .iter()
+                .all(|byte| byte.is_ascii_graphic() && *byte != b':')
+        {
             if self.0.is_empty() {
                 self.0.reserve(256);
                 self.0.extend_from_slice(b"NATS/1.0\r\n");
             }
             self.0.extend_from_slice(name);
             self.0.extend_from_slice(b": ");
-            self.0.extend(
-                value.iter().map(|byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { *byte }),
-            );
+            self.0.extend(value.iter().map(|byte| {
+                if matches!(byte, b'\r' | b'\n') {
+                    b' '
+                } else {
+                    *byte
+                }
+            }));
             self.0.extend_from_slice(b"\r\n");
         }
         self
@@ -179,7 +209,9 @@ impl HeaderBlockBuilder {
 
     /// Adds a header if it has a value.
     pub fn with_optional(self, name: &str, value: Option<impl AsRef<[u8]>>) -> HeaderBlockBuilder {
-        value.into_iter().fold(self, |block, value| block.with(name, value))
+        value
+            .into_iter()
+            .fold(self, |block, value| block.with(name, value))
     }
 
     /// Adds those headers of another block whose names satisfy `predicate`.

@@ -68,7 +68,17 @@ impl OwnedMessage {
     /// The message as a view.
     #[must_use]
     pub fn view(&self) -> Message<'_> {
-        let OwnedMessage { subject, reply, headers, payload } = self;
-        Message { subject, reply, headers, payload }
+        let OwnedMessage {
+            subject,
+            reply,
+            headers,
+            payload,
+        } = self;
+        Message {
+            subject,
+            reply,
+            headers,
+            payload,
+        }
     }
 }

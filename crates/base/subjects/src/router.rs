@@ -78,14 +78,21 @@ impl<S> Router<S> {
     #[must_use]
     pub fn select(&self, subject: &str) -> MatchedSubscriptions<'_, S> {
         let mut matches = SmallVec::new();
-        self.0.for_each_match(subject, &mut |entry| matches.push(&**entry));
+        self.0
+            .for_each_match(subject, &mut |entry| matches.push(&**entry));
         MatchedSubscriptions(matches)
     }
 
     /// The subscriptions with this very filter.
     #[must_use]
     pub fn with_exact_filter(&self, filter: &str) -> MatchedSubscriptions<'_, S> {
-        MatchedSubscriptions(self.0.get(filter).into_iter().map(|entry| &**entry).collect())
+        MatchedSubscriptions(
+            self.0
+                .get(filter)
+                .into_iter()
+                .map(|entry| &**entry)
+                .collect(),
+        )
     }
 }
 
@@ -137,6 +144,9 @@ impl<'a, S> MatchedSubscriptions<'a, S> {
 
         let count: usize = parts.iter().map(|part| part.len()).sum();
         let repeated = parts.clone().into_iter().chain(parts).flatten();
-        repeated.skip(rotation % count.max(1)).take(count).map(|(_, subscription)| subscription)
+        repeated
+            .skip(rotation % count.max(1))
+            .take(count)
+            .map(|(_, subscription)| subscription)
     }
 }

@@ -129,7 +129,11 @@ impl Services {
     /// The topic in which all subjects of a filter are stored, or else the empty name.
     #[must_use]
     pub fn topic_of(&self, filter: &str) -> &str {
-        if let Some((_, Mode::Bound(topic))) = self.find_covering(filter) { topic } else { "" }
+        if let Some((_, Mode::Bound(topic))) = self.find_covering(filter) {
+            topic
+        } else {
+            ""
+        }
     }
 
     /// Adds or changes a declaration that has passed [`Services::check`], or removes one.
@@ -153,7 +157,9 @@ impl Services {
             "A pattern cannot begin with a wildcard, an underscore or a dollar sign.",
         )?;
         ensure(
-            pattern.split('.').all(|token| token.len() == 1 || !token.contains(['*', '>'])),
+            pattern
+                .split('.')
+                .all(|token| token.len() == 1 || !token.contains(['*', '>'])),
             "A wildcard is a whole token, as in cart.*.",
         )?;
         mode.check(pattern)?;
@@ -164,7 +170,10 @@ impl Services {
                 &format!("The pattern overlaps the service {other}."),
             )?;
             let has_same_topic = matches!(mode, Mode::Bound(_)) && other_mode == mode;
-            ensure(!has_same_topic, &format!("The service {other} has this topic."))?;
+            ensure(
+                !has_same_topic,
+                &format!("The service {other} has this topic."),
+            )?;
         }
 
         let is_below_limit = self.0.len() < DECLARATIONS_MAX || self.0.contains_key(pattern);
@@ -192,10 +201,20 @@ impl Mode {
     #[must_use]
     pub fn kind(&self) -> &'static str {
         match self {
-            Mode::Keyed(Keyed { per: Per::Key, is_durable: false, .. }) => "keyed",
+            Mode::Keyed(Keyed {
+                per: Per::Key,
+                is_durable: false,
+                ..
+            }) => "keyed",
             Mode::Keyed(Keyed { per: Per::Key, .. }) => "keyed, durable",
-            Mode::Keyed(Keyed { per: Per::Service, is_durable: false, .. }) => "serial",
-            Mode::Keyed(Keyed { per: Per::Service, .. }) => "serial, durable",
+            Mode::Keyed(Keyed {
+                per: Per::Service,
+                is_durable: false,
+                ..
+            }) => "serial",
+            Mode::Keyed(Keyed {
+                per: Per::Service, ..
+            }) => "serial, durable",
             Mode::Keyed(_) => "per session",
             Mode::Timed { .. } => "timed",
             Mode::Bound(_) => "stored",
@@ -252,5 +271,9 @@ pub fn actor_key<'a>(pattern: &str, subject: &'a str) -> Option<&'a str> {
 }
 
 fn ensure(condition: bool, message: &str) -> Result<(), String> {
-    if condition { Ok(()) } else { Err(message.to_owned()) }
+    if condition {
+        Ok(())
+    } else {
+        Err(message.to_owned())
+    }
 }

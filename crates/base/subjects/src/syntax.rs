@@ -83,5 +83,9 @@ pub fn overlap(one: &str, other: &str) -> bool {
 /// The name of the inbox that a subject or a filter lies in.
 #[must_use]
 pub fn inbox_of(filter: &str) -> Option<&str> {
-    filter.strip_prefix(INBOX_PREFIX)?.split('.').next().filter(|name| !matches!(*name, "*" | ">"))
+    filter
+        .strip_prefix(INBOX_PREFIX)?
+        .split('.')
+        .next()
+        .filter(|name| !matches!(*name, "*" | ">"))
 }

@@ -23,7 +23,10 @@ fn filters_select_what_nats_selects_but_no_inbox() {
     ] {
         let mut router = Router::default();
         router.insert(filter, None, Peer { node: 1, id: 1 }, ());
-        let found = (matches(filter, subject), router.select(subject).ungrouped().count() == 1);
+        let found = (
+            matches(filter, subject),
+            router.select(subject).ungrouped().count() == 1,
+        );
         assert_eq!(found, (expected, expected), "{filter} on {subject}");
     }
     for text in [
@@ -63,7 +66,10 @@ fn a_group_takes_turns_across_filters_and_within_a_node() {
     );
 
     router.remove("a.*", Some("q"), Peer { node: 2, id: 3 });
-    assert_eq!((firsts(&router, Some(2)), firsts(&router, Some(4))), (vec![2; 4], vec![]));
+    assert_eq!(
+        (firsts(&router, Some(2)), firsts(&router, Some(4))),
+        (vec![2; 4], vec![])
+    );
 }
 
 #[test]
@@ -71,19 +77,54 @@ fn bad_lines_get_the_errors_of_nats() {
     for (bytes, fault) in [
         ("HELLO\r\n".to_owned(), NatsProtocolError::UnknownOperation),
         ("PUB a\r\n".to_owned(), NatsProtocolError::UnknownOperation),
-        ("PUB a -1\r\n".to_owned(), NatsProtocolError::UnknownOperation),
-        ("PUB a b c 1\r\n".to_owned(), NatsProtocolError::UnknownOperation),
-        ("PUB a 1\r\nxy\r\n".to_owned(), NatsProtocolError::UnknownOperation),
-        ("HPUB a 5 4\r\n".to_owned(), NatsProtocolError::UnknownOperation),
-        ("SUB a b c d e f g h\r\n".to_owned(), NatsProtocolError::UnknownOperation),
-        ("PUB a 101\r\n".to_owned(), NatsProtocolError::PayloadTooLarge),
-        (format!("PUB a {}\r\n", "9".repeat(30)), NatsProtocolError::PayloadTooLarge),
-        (format!("SUB {}", "a".repeat(4_100)), NatsProtocolError::LineTooLong),
+        (
+            "PUB a -1\r\n".to_owned(),
+            NatsProtocolError::UnknownOperation,
+        ),
+        (
+            "PUB a b c 1\r\n".to_owned(),
+            NatsProtocolError::UnknownOperation,
+        ),
+        (
+            "PUB a 1\r\nxy\r\n".to_owned(),
+            NatsProtocolError::UnknownOperation,
+        ),
+        (
+            "HPUB a 5 4\r\n".to_owned(),
+            NatsProtocolError::UnknownOperation,
+        ),
+        (
+            "SUB a b c d e f g h\r\n".to_owned(),
+            NatsProtocolError::UnknownOperation,
+        ),
+        (
+            "PUB a 101\r\n".to_owned(),
+            NatsProtocolError::PayloadTooLarge,
+        ),
+        (
+            format!("PUB a {}\r\n", "9".repeat(30)),
+            NatsProtocolError::PayloadTooLarge,
+        ),
+        (
+            format!("SUB {}", "a".repeat(4_100)),
+            NatsProtocolError::LineTooLong,
+        ),
     ] {
-        assert_eq!(codec::parse(bytes.as_bytes(), 100), Err(fault), "{bytes:.30}");
+        assert_eq!(
+            codec::parse(bytes.as_bytes(), 100),
+            Err(fault),
+            "{bytes:.30}"
+        );
     }
-    let subscribe = NatsOp::Subscribe { filter: "a", queue: Some("q"), sid: b"1" };
-    assert_eq!(codec::parse(b"sub\ta  q 1\nPING", 0), Ok(ParseOutcome::Complete(subscribe, 11)));
+    let subscribe = NatsOp::Subscribe {
+        filter: "a",
+        queue: Some("q"),
+        sid: b"1",
+    };
+    assert_eq!(
+        codec::parse(b"sub\ta  q 1\nPING", 0),
+        Ok(ParseOutcome::Complete(subscribe, 11))
+    );
 }
 
 #[test]
@@ -104,7 +145,10 @@ fn a_caller_cannot_pose_as_the_broker() {
             "{line:?} gives {checked:?}"
         );
     }
-    assert_eq!(*headers::without_reserved(b"NATS/1.0xxWalser-State: x\r\n\r\n"), *b"");
+    assert_eq!(
+        *headers::without_reserved(b"NATS/1.0xxWalser-State: x\r\n\r\n"),
+        *b""
+    );
 }
 
 #[test]

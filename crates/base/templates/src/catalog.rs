@@ -68,7 +68,10 @@ impl Template {
     /// A version by its number.
     #[must_use]
     pub fn version(&self, number: u32) -> Option<&Arc<Definition>> {
-        self.earlier_versions.iter().chain([&self.latest]).nth(number.checked_sub(1)? as usize)
+        self.earlier_versions
+            .iter()
+            .chain([&self.latest])
+            .nth(number.checked_sub(1)? as usize)
     }
 }
 
@@ -223,7 +226,10 @@ impl TemplateCatalog {
     /// The optimistic concurrency check for an edit of a notification template. Returns an error message unless the template still has `expected_version`. Version 0 means that it does not exist.
     #[must_use]
     pub fn version_conflict(&self, expected_version: u32, app: &str, name: &str) -> Option<String> {
-        match self.template(app, name).map_or(0, |template| template.latest_version()) {
+        match self
+            .template(app, name)
+            .map_or(0, |template| template.latest_version())
+        {
             current if current == expected_version => None,
             _ if expected_version == 0 => Some(format!("The template {name} exists already.")),
             0 => Some(format!("The template {name} was deleted meanwhile.")),
@@ -248,13 +254,24 @@ impl TemplateCatalog {
     ) -> Result<Vec<CatalogChange>, String> {
         // An erasure can be forgotten once all tokens from before it have expired.
         let cutoff_ms = now_ms.saturating_sub_unsigned(TOKEN_MS_MAX);
-        if self.erased_users.values().filter(|time| **time >= cutoff_ms).count() >= ERASURES_MAX {
+        if self
+            .erased_users
+            .values()
+            .filter(|time| **time >= cutoff_ms)
+            .count()
+            >= ERASURES_MAX
+        {
             return self.changes_for(&CatalogRequest::EndTokens(app.to_owned()));
         }
 
         // Each token carries the time of its user's last erasure, so each erasure of a user needs a distinct time.
-        let time = self.erased_at(&user).map_or(now_ms, |last| now_ms.max(last.saturating_add(1)));
-        Ok(vec![CatalogChange::ForgetErasures(cutoff_ms), CatalogChange::Erasure(user, time)])
+        let time = self
+            .erased_at(&user)
+            .map_or(now_ms, |last| now_ms.max(last.saturating_add(1)));
+        Ok(vec![
+            CatalogChange::ForgetErasures(cutoff_ms),
+            CatalogChange::Erasure(user, time),
+        ])
     }
 
     /// Returns the metadata changes that store the definition of a notification template: a new version, a new template, or a new application with its first template. `secret` is the signing key for a new application.
@@ -272,9 +289,13 @@ impl TemplateCatalog {
         let existing = self.template(app, name);
 
         // A program that stores its templates at each start must not lift a ban.
-        let banned =
-            definition.banned.or(Some(existing.is_some_and(|template| template.is_banned())));
-        let definition = &Definition { banned, ..definition.clone() };
+        let banned = definition
+            .banned
+            .or(Some(existing.is_some_and(|template| template.is_banned())));
+        let definition = &Definition {
+            banned,
+            ..definition.clone()
+        };
         let version_change = |id, number| CatalogChange::Version {
             id,
             names: (app.to_owned(), name.to_owned()),
@@ -294,7 +315,10 @@ impl TemplateCatalog {
                 return Err("The kind of a template cannot change, because users have agreed to it. Use another name.".to_owned());
             }
             if *existing.latest
-                == (Definition { banned: existing.latest.banned, ..definition.clone() })
+                == (Definition {
+                    banned: existing.latest.banned,
+                    ..definition.clone()
+                })
             {
                 return Ok(Vec::from_iter(
                     (existing.latest.banned != definition.banned)
@@ -304,7 +328,10 @@ impl TemplateCatalog {
         }
 
         ensure_below_limit(
-            self.templates.values().map(|template| template.latest_version() as usize).sum(),
+            self.templates
+                .values()
+                .map(|template| template.latest_version() as usize)
+                .sum(),
             ALL_VERSIONS_MAX,
             "versions of templates",
         )?;
@@ -314,7 +341,10 @@ impl TemplateCatalog {
                 VERSIONS_MAX,
                 "versions of this template",
             )?;
-            return Ok(vec![version_change(existing.id, existing.latest_version() + 1)]);
+            return Ok(vec![version_change(
+                existing.id,
+                existing.latest_version() + 1,
+            )]);
         }
         if self.app(app).is_some() {
             ensure_below_limit(
@@ -327,28 +357,49 @@ impl TemplateCatalog {
 
         ensure_below_limit(self.apps.len(), APPS_MAX, "applications")?;
         // Applications and templates take their ids from one counter.
-        let new_app = App { id: self.last_id + 1, name: app.to_owned(), secret, token_epoch: 0 };
-        Ok(vec![CatalogChange::App(new_app), version_change(self.last_id + 2, 1)])
+        let new_app = App {
+            id: self.last_id + 1,
+            name: app.to_owned(),
+            secret,
+            token_epoch: 0,
+        };
+        Ok(vec![
+            CatalogChange::App(new_app),
+            version_change(self.last_id + 2, 1),
+        ])
     }
 
     /// Applies a committed change of the notification templates or their applications.
     pub fn apply(&mut self, change: &CatalogChange) {
         match change {
             CatalogChange::App(app) => {
-                let templates =
-                    self.apps.remove(&app.name).map(|(_, templates)| templates).unwrap_or_default();
-                self.apps.insert(app.name.clone(), (Arc::new(app.clone()), templates));
+                let templates = self
+                    .apps
+                    .remove(&app.name)
+                    .map(|(_, templates)| templates)
+                    .unwrap_or_default();
+                self.apps
+                    .insert(app.name.clone(), (Arc::new(app.clone()), templates));
                 self.last_id = self.last_id.max(app.id);
             }
-            CatalogChange::Version { id, names: (app, name), number, definition } => {
-                let Some((_, names)) = self.apps.get_mut(app) else { return };
+            CatalogChange::Version {
+                id,
+                names: (app, name),
+                number,
+                definition,
+            } => {
+                let Some((_, names)) = self.apps.get_mut(app) else {
+                    return;
+                };
                 names.insert(name.clone(), *id);
                 let existing_versions = self.templates.get(id).into_iter().flat_map(|template| {
                     template.earlier_versions.iter().chain([&template.latest])
                 });
                 // A change with the number of the current version replaces it.
-                let earlier =
-                    existing_versions.take(number.saturating_sub(1) as usize).cloned().collect();
+                let earlier = existing_versions
+                    .take(number.saturating_sub(1) as usize)
+                    .cloned()
+                    .collect();
                 let latest = Arc::new(definition.clone());
                 self.templates.insert(
                     *id,
@@ -381,19 +432,24 @@ impl TemplateCatalog {
     /// Returns the changes that rebuild this catalogue of notification templates, for a metadata snapshot. An unused one has none, so that an earlier release can read the snapshot.
     pub fn to_changes(&self) -> impl Iterator<Item = CatalogChange> {
         let versions = self.templates.values().flat_map(|template| {
-            template.earlier_versions.iter().chain([&template.latest]).zip(1..).map(
-                |(definition, number)| CatalogChange::Version {
+            template
+                .earlier_versions
+                .iter()
+                .chain([&template.latest])
+                .zip(1..)
+                .map(|(definition, number)| CatalogChange::Version {
                     id: template.id,
                     names: (template.app.clone(), template.name.clone()),
                     number,
                     definition: Definition::clone(definition),
-                },
-            )
+                })
         });
 
         let last_id = (self.last_id > 0).then_some(CatalogChange::LastId(self.last_id));
-        let erasures =
-            self.erased_users.iter().map(|(user, time)| CatalogChange::Erasure(*user, *time));
+        let erasures = self
+            .erased_users
+            .iter()
+            .map(|(user, time)| CatalogChange::Erasure(*user, *time));
         self.apps()
             .map(|app| CatalogChange::App(App::clone(app)))
             .chain(versions)

@@ -99,7 +99,10 @@ impl FieldError {
 
 impl From<String> for FieldError {
     fn from(message: String) -> FieldError {
-        FieldError { field: None, message }
+        FieldError {
+            field: None,
+            message,
+        }
     }
 }
 
@@ -107,7 +110,9 @@ impl Definition {
     /// Validates the definition of a notification template, normalizes its text, and fills in the types of its fields.
     pub fn validate_and_normalize(mut self) -> Result<Definition, FieldError> {
         check_line("The title", &self.title, TITLE_CHARS_MAX)?;
-        self.category.iter().try_for_each(|category| check_name("The category", category))?;
+        self.category
+            .iter()
+            .try_for_each(|category| check_name("The category", category))?;
         self.wechat_id
             .iter()
             .try_for_each(|id| check_line("The wechat_id", id, TITLE_CHARS_MAX))?;
@@ -126,11 +131,20 @@ impl Definition {
                 .map_err(|reason| FieldError::for_field(&name, &reason))?;
         }
 
-        self.text =
-            self.text.map(|text| text.replace("\r\n", "\n")).filter(|text| !text.trim().is_empty());
-        self.text.iter().try_for_each(|text| self.check_text(text))?;
+        self.text = self
+            .text
+            .map(|text| text.replace("\r\n", "\n"))
+            .filter(|text| !text.trim().is_empty());
+        self.text
+            .iter()
+            .try_for_each(|text| self.check_text(text))?;
         let field_bytes = |field: &TemplateField| {
-            field.label().len() + field.values.iter().map(|value| value.len() + 1).sum::<usize>()
+            field.label().len()
+                + field
+                    .values
+                    .iter()
+                    .map(|value| value.len() + 1)
+                    .sum::<usize>()
         };
         let bytes = self.text.as_ref().map_or(0, String::len)
             + self.fields.iter().map(field_bytes).sum::<usize>();
@@ -157,7 +171,10 @@ impl Definition {
     /// Checks the body of a template: it has no control characters but line breaks, and its placeholders name existing fields, none too
     /// often.
     fn check_text(&self, text: &str) -> Result<(), FieldError> {
-        if text.chars().any(|character| character != '\n' && is_control(character)) {
+        if text
+            .chars()
+            .any(|character| character != '\n' && is_control(character))
+        {
             return Err("The text has a control character other than a line break."
                 .to_owned()
                 .into());
@@ -166,7 +183,11 @@ impl Definition {
         let placeholders =
             Vec::from_iter(split_placeholders(text).filter_map(|(_, placeholder)| placeholder));
         if let Some(field) = self.fields.iter().find(|field| {
-            placeholders.iter().filter(|name| **name == field.name).count() > PLACEHOLDERS_MAX
+            placeholders
+                .iter()
+                .filter(|name| **name == field.name)
+                .count()
+                > PLACEHOLDERS_MAX
         }) {
             return Err(FieldError::for_field(
                 &field.name,
@@ -174,9 +195,14 @@ impl Definition {
             ));
         }
 
-        let unknown = placeholders.into_iter().find(|name| self.field_index(name).is_none());
+        let unknown = placeholders
+            .into_iter()
+            .find(|name| self.field_index(name).is_none());
         unknown.map_or(Ok(()), |name| {
-            Err(FieldError::for_field(name, "The text names it, and the template lacks it."))
+            Err(FieldError::for_field(
+                name,
+                "The text names it, and the template lacks it.",
+            ))
         })
     }
 
@@ -201,8 +227,12 @@ impl Definition {
         let mut total_bytes = 0;
         let take_value = |field: &TemplateField| {
             let field_error = |reason: &str| FieldError::for_field(&field.name, reason);
-            let value = data.remove(&field.name).ok_or_else(|| field_error("It is missing."))?;
-            field.check_value(&value).map_err(|reason| field_error(&reason))?;
+            let value = data
+                .remove(&field.name)
+                .ok_or_else(|| field_error("It is missing."))?;
+            field
+                .check_value(&value)
+                .map_err(|reason| field_error(&reason))?;
             total_bytes += value.len();
             if total_bytes > VALUES_BYTES_MAX {
                 return Err(field_error(&format!(
@@ -218,11 +248,16 @@ impl Definition {
     #[must_use]
     pub fn render(&self, values: &[String]) -> Rendering {
         let fields =
-            Vec::from_iter(self.fields.iter().zip(values).map(|(field, value)| FilledField {
-                name: field.name.clone(),
-                label: field.label().to_owned(),
-                value: value.clone(),
-            }));
+            Vec::from_iter(
+                self.fields
+                    .iter()
+                    .zip(values)
+                    .map(|(field, value)| FilledField {
+                        name: field.name.clone(),
+                        label: field.label().to_owned(),
+                        value: value.clone(),
+                    }),
+            );
 
         let value = |name: Option<&str>| values.get(self.field_index(name?)?).map(String::as_str);
         let text = match &self.text {
@@ -230,11 +265,17 @@ impl Definition {
                 .flat_map(|(literal, name)| [literal, value(name).unwrap_or_default()])
                 .collect(),
             None => Vec::from_iter(
-                fields.iter().map(|field| format!("{}: {}", field.label, field.value)),
+                fields
+                    .iter()
+                    .map(|field| format!("{}: {}", field.label, field.value)),
             )
             .join("\n"),
         };
-        Rendering { title: self.title.clone(), text, fields }
+        Rendering {
+            title: self.title.clone(),
+            text,
+            fields,
+        }
     }
 }
 
@@ -246,7 +287,9 @@ fn split_placeholders(text: &str) -> impl Iterator<Item = (&str, Option<&str>)> 
         let next_placeholder = text
             .split_once("{{")
             .and_then(|(literal, after)| Some((literal, after.split_once("}}")?)));
-        let Some((literal, (name, after))) = next_placeholder else { return Some((text, None)) };
+        let Some((literal, (name, after))) = next_placeholder else {
+            return Some((text, None));
+        };
         rest = Some(after);
         // WeChat shows its templates with `{{thing1.DATA}}`.
         Some((literal, Some(name.trim().trim_end_matches(".DATA"))))

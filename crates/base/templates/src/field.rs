@@ -97,8 +97,9 @@ impl TemplateField {
     /// Validates the declaration of a field of a notification template, and fills in its type. As in WeChat, a name such as `thing1` implies the type.
     pub(crate) fn validate_and_infer_type(&mut self) -> Result<(), String> {
         check_name("The name", &self.name)?;
-        let name_without_digits =
-            self.name.trim_end_matches(|character: char| character.is_ascii_digit());
+        let name_without_digits = self
+            .name
+            .trim_end_matches(|character: char| character.is_ascii_digit());
         let implied_type = FIELD_TYPE_NAMES
             .iter()
             .find(|(_, name)| *name == name_without_digits)
@@ -108,15 +109,22 @@ impl TemplateField {
             format!("It needs a type, or a name such as thing1. The types are {type_names}.")
         })?;
         self.kind = Some(kind);
-        self.label.iter().try_for_each(|label| check_line("The label", label, TITLE_CHARS_MAX))?;
-        self.values.iter().try_for_each(|value| check_line("A value", value, TITLE_CHARS_MAX))?;
+        self.label
+            .iter()
+            .try_for_each(|label| check_line("The label", label, TITLE_CHARS_MAX))?;
+        self.values
+            .iter()
+            .try_for_each(|value| check_line("A value", value, TITLE_CHARS_MAX))?;
         if (kind == FieldType::Enum) == self.values.is_empty() {
             return Err("An enum needs values, and no other type takes them.".to_owned());
         }
 
         match self.max_length {
             Some(length) if kind != FieldType::Text || !(1..=TEXT_CHARS.1).contains(&length) => {
-                Err(format!("Only a text takes a max_length, from 1 to {}.", TEXT_CHARS.1))
+                Err(format!(
+                    "Only a text takes a max_length, from 1 to {}.",
+                    TEXT_CHARS.1
+                ))
             }
             _ => Ok(()),
         }
@@ -141,15 +149,19 @@ impl TemplateField {
             FieldType::CharacterString => has_only(32, |character| character.is_ascii()),
             FieldType::Symbol => has_only(5, is_symbol),
             FieldType::Phrase => has_only(5, is_chinese),
-            FieldType::Name => {
-                has_only(if value.chars().any(is_chinese) { 10 } else { 20 }, |character| {
-                    !character.is_numeric()
-                })
-            }
+            FieldType::Name => has_only(
+                if value.chars().any(is_chinese) {
+                    10
+                } else {
+                    20
+                },
+                |character| !character.is_numeric(),
+            ),
             FieldType::Amount => is_amount(value),
             FieldType::PhoneNumber => {
-                has_only(17, |character| character.is_ascii() && !character.is_ascii_alphabetic())
-                    && value.contains(|character: char| character.is_ascii_digit())
+                has_only(17, |character| {
+                    character.is_ascii() && !character.is_ascii_alphabetic()
+                }) && value.contains(|character: char| character.is_ascii_digit())
             }
             FieldType::CarNumber => {
                 let is_allowed_at = |(index, character): (usize, char)| {
@@ -167,9 +179,9 @@ impl TemplateField {
         match kind {
             _ if is_valid => Ok(()),
             FieldType::Enum => Err(format!("It takes one of: {}.", self.values.join(", "))),
-            FieldType::Text => {
-                Err(format!("It takes up to {text_chars_max} characters, not {char_count}."))
-            }
+            FieldType::Text => Err(format!(
+                "It takes up to {text_chars_max} characters, not {char_count}."
+            )),
             FieldType::Thing => Err(format!("It takes {}, not {char_count}.", kind.demand())),
             _ => Err(format!("It takes {}.", kind.demand())),
         }
@@ -178,8 +190,9 @@ impl TemplateField {
 
 /// Checks the name of an application, a template, a field or a channel. It can stand in a URL as it is.
 pub fn check_name(label: &str, name: &str) -> Result<(), String> {
-    let has_valid_chars =
-        name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
+    let has_valid_chars = name
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
     if has_valid_chars
         && name.len() <= NAME_BYTES_MAX
         && name.contains(|character| character != '.')
@@ -194,9 +207,10 @@ pub fn check_name(label: &str, name: &str) -> Result<(), String> {
 /// Checks that a text is one line for people to read: not empty, not too long, and without control characters. `label` names it in the error.
 pub fn check_line(label: &str, text: &str, chars_max: usize) -> Result<(), String> {
     match text.chars().find(|character| is_control(*character)) {
-        Some(control) => {
-            Err(format!("{label} has the control character U+{:04X}.", u32::from(control)))
-        }
+        Some(control) => Err(format!(
+            "{label} has the control character U+{:04X}.",
+            u32::from(control)
+        )),
         None if text.trim().is_empty() => Err(format!("{label} is empty.")),
         None if text.chars().count() > chars_max => {
             Err(format!("{label} has more than {chars_max} characters."))

@@ -5,9 +5,16 @@ use super::*;
 fn definition(names: &[&str]) -> Definition {
     let fields = names
         .iter()
-        .map(|it| TemplateField { name: (*it).into(), ..TemplateField::default() })
+        .map(|it| TemplateField {
+            name: (*it).into(),
+            ..TemplateField::default()
+        })
         .collect();
-    Definition { title: "Title".into(), fields, ..Definition::default() }
+    Definition {
+        title: "Title".into(),
+        fields,
+        ..Definition::default()
+    }
 }
 
 #[test]
@@ -39,7 +46,11 @@ fn each_type_takes_its_values_and_refuses_others_by_name() {
             assert_eq!(check(value), Ok(vec![(*value).to_owned()]), "{name}");
         }
         for value in bad {
-            assert_eq!(check(value).map_err(|it| it.field), Err(Some(name.into())), "{value}");
+            assert_eq!(
+                check(value).map_err(|it| it.field),
+                Err(Some(name.into())),
+                "{value}"
+            );
         }
     }
 }
@@ -48,14 +59,35 @@ fn each_type_takes_its_values_and_refuses_others_by_name() {
 fn missing_unknown_and_doubled_fields_are_named() {
     let known = definition(&["thing1"]).validate_and_normalize().unwrap();
     let with_text = |text: &str| {
-        Definition { text: Some(text.into()), ..known.clone() }.validate_and_normalize().map(drop)
+        Definition {
+            text: Some(text.into()),
+            ..known.clone()
+        }
+        .validate_and_normalize()
+        .map(drop)
     };
     for (outcome, name) in [
         (known.validate_values([].into()).map(drop), "thing1"),
-        (known.validate_values([("thing2".into(), "a".into())].into()).map(drop), "thing2"),
-        (definition(&["thing1", "thing1"]).validate_and_normalize().map(drop), "thing1"),
-        (definition(&["course"]).validate_and_normalize().map(drop), "course"),
-        (definition(&["enum1"]).validate_and_normalize().map(drop), "enum1"),
+        (
+            known
+                .validate_values([("thing2".into(), "a".into())].into())
+                .map(drop),
+            "thing2",
+        ),
+        (
+            definition(&["thing1", "thing1"])
+                .validate_and_normalize()
+                .map(drop),
+            "thing1",
+        ),
+        (
+            definition(&["course"]).validate_and_normalize().map(drop),
+            "course",
+        ),
+        (
+            definition(&["enum1"]).validate_and_normalize().map(drop),
+            "enum1",
+        ),
         (with_text("{{ time2 }}"), "time2"),
     ] {
         assert_eq!(outcome.unwrap_err().field.as_deref(), Some(name));
@@ -69,7 +101,11 @@ fn a_value_is_never_read_as_a_placeholder() {
     assert_eq!(plain.render(&values).text, "thing1: {{thing2}}\nthing2: b");
     let text = Some("{{thing1}}\r\n{{ thing2.DATA }} {{".into());
     assert_eq!(
-        Definition { text, ..plain }.validate_and_normalize().unwrap().render(&values).text,
+        Definition { text, ..plain }
+            .validate_and_normalize()
+            .unwrap()
+            .render(&values)
+            .text,
         "{{thing2}}\nb {{"
     );
 }
@@ -78,12 +114,17 @@ fn a_value_is_never_read_as_a_placeholder() {
 fn versions_grow_and_ids_are_never_used_twice() {
     let mut catalog = TemplateCatalog::default();
     let mut request = |request: CatalogRequest| {
-        catalog.changes_for(&request)?.iter().for_each(|it| catalog.apply(it));
+        catalog
+            .changes_for(&request)?
+            .iter()
+            .for_each(|it| catalog.apply(it));
         let mut rebuilt = TemplateCatalog::default();
         catalog.to_changes().for_each(|it| rebuilt.apply(&it));
         assert_eq!(rebuilt, catalog);
         Ok::<_, String>((
-            catalog.template("a", "t").map(|it| (it.id, it.latest_version(), it.is_banned())),
+            catalog
+                .template("a", "t")
+                .map(|it| (it.id, it.latest_version(), it.is_banned())),
             catalog.deletion_count(),
         ))
     };
@@ -92,12 +133,27 @@ fn versions_grow_and_ids_are_never_used_twice() {
     assert_eq!(request(put(definition(&[]))), Ok((Some((2, 1, false)), 0)));
     assert_eq!(request(put(definition(&[]))), Ok((Some((2, 1, false)), 0)));
     assert_eq!(
-        request(put(Definition { banned: Some(true), ..definition(&[]) })),
+        request(put(Definition {
+            banned: Some(true),
+            ..definition(&[])
+        })),
         Ok((Some((2, 1, true)), 0))
     );
-    assert_eq!(request(put(definition(&["thing1"]))), Ok((Some((2, 2, true)), 0)));
-    assert!(request(put(Definition { kind: ConsentKind::LongTerm, ..definition(&[]) })).is_err());
-    assert_eq!(request(CatalogRequest::DeleteApp("a".into())), Ok((None, 2)));
+    assert_eq!(
+        request(put(definition(&["thing1"]))),
+        Ok((Some((2, 2, true)), 0))
+    );
+    assert!(
+        request(put(Definition {
+            kind: ConsentKind::LongTerm,
+            ..definition(&[])
+        }))
+        .is_err()
+    );
+    assert_eq!(
+        request(CatalogRequest::DeleteApp("a".into())),
+        Ok((None, 2))
+    );
     assert_eq!(request(put(definition(&[]))), Ok((Some((4, 1, false)), 2)));
     let after = |seen| {
         let edited = definition(&["thing1"]);
@@ -106,5 +162,8 @@ fn versions_grow_and_ids_are_never_used_twice() {
     assert!(request(after(0)).is_err(), "it exists");
     assert_eq!(request(after(1)), Ok((Some((4, 2, false)), 2)));
     assert!(request(after(1)).is_err(), "another edit came first");
-    assert_eq!([2, 4, 5].map(|it| catalog.has_deleted(it)), [true, false, false]);
+    assert_eq!(
+        [2, 4, 5].map(|it| catalog.has_deleted(it)),
+        [true, false, false]
+    );
 }

@@ -35,18 +35,23 @@ fn is_date_or_time(text: &str, date: DatePart) -> bool {
 fn strip_date(text: &str) -> Option<&str> {
     let (first, rest) = parse_leading_number(text, 4)?;
     let is_year = first >= 1000;
-    let ascii_separator =
-        ['-', '/', '.'].into_iter().find(|separator| rest.starts_with(*separator));
+    let ascii_separator = ['-', '/', '.']
+        .into_iter()
+        .find(|separator| rest.starts_with(*separator));
     let (separators, day_suffix) =
         ascii_separator.map_or((['年', '月'], "日"), |separator| ([separator; 2], ""));
     let (year, (month, rest)) = if is_year {
-        (first, parse_leading_number(rest.strip_prefix(separators[0])?, 2)?)
+        (
+            first,
+            parse_leading_number(rest.strip_prefix(separators[0])?, 2)?,
+        )
     } else {
         // Without a year, 29 February has to be valid.
         (LEAP_YEAR, parse_leading_number(text, 2)?)
     };
-    let Some((day, rest)) =
-        rest.strip_prefix(separators[1]).and_then(|rest| parse_leading_number(rest, 2))
+    let Some((day, rest)) = rest
+        .strip_prefix(separators[1])
+        .and_then(|rest| parse_leading_number(rest, 2))
     else {
         let ends_after_month = rest == if ascii_separator.is_some() { "" } else { "月" };
         return (is_year && ends_after_month && (1..=12).contains(&month)).then_some("");
@@ -59,7 +64,11 @@ fn strip_date(text: &str) -> Option<&str> {
         1..=12 => 31,
         _ => return None,
     };
-    if (1..=days_in_month).contains(&day) { rest.strip_prefix(day_suffix) } else { None }
+    if (1..=days_in_month).contains(&day) {
+        rest.strip_prefix(day_suffix)
+    } else {
+        None
+    }
 }
 
 /// Whether a text is a time of day such as `15:01` or `15:01:30`.
@@ -70,7 +79,10 @@ fn is_time_of_day(text: &str) -> bool {
     };
     match parts.split_first() {
         Some((hour, rest @ ([_] | [_, _]))) => {
-            is_below(hour, 24) && rest.iter().all(|part| part.len() == 2 && is_below(part, 60))
+            is_below(hour, 24)
+                && rest
+                    .iter()
+                    .all(|part| part.len() == 2 && is_below(part, 60))
         }
         _ => false,
     }

@@ -72,7 +72,11 @@ fn untagged(schema: &Schema) -> impl Iterator<Item = &Member> {
 }
 
 fn tagged(schema: &Schema) -> Vec<(u32, &Member)> {
-    let mut tagged: Vec<_> = schema.members.iter().filter_map(|m| Some((m.tag?, m))).collect();
+    let mut tagged: Vec<_> = schema
+        .members
+        .iter()
+        .filter_map(|m| Some((m.tag?, m)))
+        .collect();
     tagged.sort_by_key(|(tag, _)| *tag);
     tagged
 }
@@ -174,7 +178,11 @@ fn put(schema: &Schema, member: &Member) -> TokenStream {
     let name = &member.name;
     let label = label(schema, member);
     let put = quote!(::wire::Value::encode_value(&self.#name, sink, version)?;);
-    let put = match member.nullable.filter(|range| *range != member.versions).and_then(within) {
+    let put = match member
+        .nullable
+        .filter(|range| *range != member.versions)
+        .and_then(within)
+    {
         Some(nullable) => quote! {
             if #nullable {
                 #put
@@ -203,7 +211,10 @@ fn put_tagged(schema: &Schema) -> TokenStream {
         };
     }
 
-    let flags: Vec<_> = tagged.iter().map(|(_, m)| format_ident!("has_{}", m.name)).collect();
+    let flags: Vec<_> = tagged
+        .iter()
+        .map(|(_, m)| format_ident!("has_{}", m.name))
+        .collect();
     let conditions = tagged.iter().map(|(_, member)| {
         let has_default = has_default(member);
         match within(member.versions) {
@@ -236,7 +247,11 @@ fn get(schema: &Schema, member: &Member) -> TokenStream {
     let ty = &member.ty;
     let label = label(schema, member);
     let get = quote!(<#ty as ::wire::Value>::decode_value(reader, version)?);
-    let get = match member.nullable.filter(|range| *range != member.versions).and_then(within) {
+    let get = match member
+        .nullable
+        .filter(|range| *range != member.versions)
+        .and_then(within)
+    {
         Some(nullable) => quote! {
             if #nullable {
                 #get
@@ -350,8 +365,9 @@ fn top_level(schema: &Schema, top: &TopLevel) -> TokenStream {
         Some(first) => quote!(::core::option::Option::Some(#first)),
         None => quote!(::core::option::Option::None),
     };
-    let throttle =
-        untagged(schema).find(|member| member.name == "throttle_time_ms").map(|member| {
+    let throttle = untagged(schema)
+        .find(|member| member.name == "throttle_time_ms")
+        .map(|member| {
             let Range { min, max } = member.versions;
             quote! {
                 fn set_throttle(&mut self, version: i16, ms: i32) {
@@ -362,23 +378,26 @@ fn top_level(schema: &Schema, top: &TopLevel) -> TokenStream {
             }
         });
 
-    let role = top.api.as_ref().map(|api| match text.strip_suffix("Request") {
-        Some(stem) => {
-            let response = format_ident!("{stem}Response");
-            quote! {
-                impl ::wire::Request for #name {
-                    const KEY: ::wire::ApiKey = ::wire::ApiKey::#api;
-                    type Response = #response;
+    let role = top
+        .api
+        .as_ref()
+        .map(|api| match text.strip_suffix("Request") {
+            Some(stem) => {
+                let response = format_ident!("{stem}Response");
+                quote! {
+                    impl ::wire::Request for #name {
+                        const KEY: ::wire::ApiKey = ::wire::ApiKey::#api;
+                        type Response = #response;
+                    }
                 }
             }
-        }
-        None => quote! {
-            impl ::wire::Response for #name {
-                const KEY: ::wire::ApiKey = ::wire::ApiKey::#api;
-                #throttle
-            }
-        },
-    });
+            None => quote! {
+                impl ::wire::Response for #name {
+                    const KEY: ::wire::ApiKey = ::wire::ApiKey::#api;
+                    #throttle
+                }
+            },
+        });
 
     quote! {
         impl ::wire::Message for #name {

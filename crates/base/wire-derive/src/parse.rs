@@ -15,7 +15,10 @@ pub(crate) struct Range {
 }
 
 impl Range {
-    pub(crate) const ALL: Range = Range { min: 0, max: i16::MAX };
+    pub(crate) const ALL: Range = Range {
+        min: 0,
+        max: i16::MAX,
+    };
 
     /// Parses a range of versions: `3`, `3-5` or `3+`.
     fn read(text: &LitStr) -> Result<Self> {
@@ -25,12 +28,21 @@ impl Range {
                 .map_err(|_| Error::new(text.span(), format!("`{value}` is not a version range")))
         };
         if let Some(min) = value.strip_suffix('+') {
-            return Ok(Range { min: number(min)?, max: i16::MAX });
+            return Ok(Range {
+                min: number(min)?,
+                max: i16::MAX,
+            });
         }
 
         match value.split_once('-') {
-            Some((min, max)) => Ok(Range { min: number(min)?, max: number(max)? }),
-            None => Ok(Range { min: number(&value)?, max: number(&value)? }),
+            Some((min, max)) => Ok(Range {
+                min: number(min)?,
+                max: number(max)?,
+            }),
+            None => Ok(Range {
+                min: number(&value)?,
+                max: number(&value)?,
+            }),
         }
     }
 }
@@ -73,27 +85,48 @@ impl Schema {
         }
 
         let Data::Struct(data) = &input.data else {
-            return Err(Error::new_spanned(&input.ident, "only a struct can be a message"));
+            return Err(Error::new_spanned(
+                &input.ident,
+                "only a struct can be a message",
+            ));
         };
 
         let fields = match &data.fields {
             Fields::Named(fields) => fields.named.iter().collect(),
             Fields::Unit => Vec::new(),
-            _ => return Err(Error::new_spanned(&input.ident, "a message must have named fields")),
+            _ => {
+                return Err(Error::new_spanned(
+                    &input.ident,
+                    "a message must have named fields",
+                ));
+            }
         };
         let mut top = None;
         for attribute in input.attrs.iter().filter(|a| a.path().is_ident("message")) {
             top = Some(read_top(attribute)?);
         }
 
-        let members = fields.into_iter().map(read_member).collect::<Result<Vec<_>>>()?;
+        let members = fields
+            .into_iter()
+            .map(read_member)
+            .collect::<Result<Vec<_>>>()?;
         for (at, member) in members.iter().enumerate() {
-            let twin = members.iter().take(at).any(|m| m.tag.is_some() && m.tag == member.tag);
+            let twin = members
+                .iter()
+                .take(at)
+                .any(|m| m.tag.is_some() && m.tag == member.tag);
             if twin {
-                return Err(Error::new_spanned(&member.name, "another field has the same tag"));
+                return Err(Error::new_spanned(
+                    &member.name,
+                    "another field has the same tag",
+                ));
             }
         }
-        Ok(Schema { name: input.ident.clone(), top, members })
+        Ok(Schema {
+            name: input.ident.clone(),
+            top,
+            members,
+        })
     }
 }
 
@@ -119,7 +152,11 @@ fn read_top(attribute: &syn::Attribute) -> Result<TopLevel> {
     })?;
     let versions =
         versions.ok_or_else(|| Error::new(Span::call_site(), "`versions = \"...\"` is missing"))?;
-    Ok(TopLevel { api, versions, flexible })
+    Ok(TopLevel {
+        api,
+        versions,
+        flexible,
+    })
 }
 
 /// Parses a field of a message with its `#[field(..)]` attributes.
@@ -161,14 +198,21 @@ fn read_member(field: &Field) -> Result<Member> {
     }
 
     if member.nullable.is_some() && !member.optional {
-        return Err(Error::new_spanned(&field.ty, "a nullable field must be an `Option`"));
+        return Err(Error::new_spanned(
+            &field.ty,
+            "a nullable field must be an `Option`",
+        ));
     }
     Ok(member)
 }
 
 fn is_option(ty: &Type) -> bool {
     match ty {
-        Type::Path(path) => path.path.segments.last().is_some_and(|last| last.ident == "Option"),
+        Type::Path(path) => path
+            .path
+            .segments
+            .last()
+            .is_some_and(|last| last.ident == "Option"),
         _ => false,
     }
 }

@@ -175,7 +175,12 @@ pub fn decode_request_header(frame: &mut Bytes) -> Result<RequestHeader, DecodeE
 
     let header_len = reader.position();
     frame.advance(header_len);
-    Ok(RequestHeader { api_key, api_version, correlation_id, client_id })
+    Ok(RequestHeader {
+        api_key,
+        api_version,
+        correlation_id,
+        client_id,
+    })
 }
 
 /// Decodes the header of a response, removes it from the frame, and returns the correlation id.
@@ -231,7 +236,9 @@ pub struct FrameLenError {
 /// # Errors
 /// If the length is negative or exceeds `limit`.
 pub fn peek_frame_len(buffer: &[u8], limit: usize) -> Result<Option<usize>, FrameLenError> {
-    let Some(bytes) = buffer.first_chunk() else { return Ok(None) };
+    let Some(bytes) = buffer.first_chunk() else {
+        return Ok(None);
+    };
     let declared = i32::from_be_bytes(*bytes);
     match usize::try_from(declared) {
         Ok(len) if len <= limit => Ok(Some(len)),

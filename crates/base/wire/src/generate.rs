@@ -21,13 +21,19 @@ pub struct Dice {
 impl Dice {
     /// Creates a generator. The same seed gives the same sequence.
     pub fn new(seed: u64) -> Self {
-        Dice { state: seed, plain_id: None }
+        Dice {
+            state: seed,
+            plain_id: None,
+        }
     }
 
     /// Generates one ordinary message: texts are `x`, ids are `id`, numbers are 1, flags are off, lists have one
     /// item, and nothing is null.
     pub fn plain(id: Uuid) -> Self {
-        Dice { state: 0, plain_id: Some(id) }
+        Dice {
+            state: 0,
+            plain_id: Some(id),
+        }
     }
 
     /// Returns the next random number.
@@ -87,7 +93,11 @@ numbers!(i8 i16 u16 i32 u32 i64);
 impl Generate for f64 {
     fn generate(dice: &mut Dice, version: Version) -> Self {
         let value = f64::from(i32::generate(dice, version));
-        if dice.below(2) == 0 { value / 1000.0 } else { value }
+        if dice.below(2) == 0 {
+            value / 1000.0
+        } else {
+            value
+        }
     }
 }
 
@@ -109,8 +119,14 @@ impl Generate for Str {
     fn generate(dice: &mut Dice, _version: Version) -> Self {
         const LETTERS: [char; 8] = ['Z', 'x', '.', '0', '\0', 'ß', '語', '🦀'];
         // Sometimes long enough for a compact length of two bytes.
-        let len = if dice.below(16) == 0 { 200 } else { dice.below(8) };
-        let text: String = (0..len).map(|_| LETTERS[dice.below(LETTERS.len())]).collect();
+        let len = if dice.below(16) == 0 {
+            200
+        } else {
+            dice.below(8)
+        };
+        let text: String = (0..len)
+            .map(|_| LETTERS[dice.below(LETTERS.len())])
+            .collect();
         Str::from(text)
     }
 }

@@ -23,7 +23,9 @@ pub trait Message: Value + Clone + Debug + Default + PartialEq {
     /// Returns the version with this number, if the message has it.
     fn version(number: i16) -> Option<Version> {
         let flexible = Self::FLEXIBLE_SINCE.is_some_and(|first| number >= first);
-        Self::VERSIONS.contains(&number).then(|| Version::new(number, flexible))
+        Self::VERSIONS
+            .contains(&number)
+            .then(|| Version::new(number, flexible))
     }
 
     /// Computes the encoded size.
@@ -43,7 +45,10 @@ pub trait Message: Value + Clone + Debug + Default + PartialEq {
     fn encode_to<S: Sink>(&self, version: i16, sink: &mut S) -> Result<(), EncodeError> {
         match Self::version(version) {
             Some(version) => self.encode_value(sink, version),
-            None => Err(EncodeError::Version { message: Self::NAME, version }),
+            None => Err(EncodeError::Version {
+                message: Self::NAME,
+                version,
+            }),
         }
     }
 
@@ -98,7 +103,11 @@ pub trait Message: Value + Clone + Debug + Default + PartialEq {
             return Ok(message);
         }
         let reason = DecodeReason::Trailing(bytes.len());
-        Err(DecodeError { field: Self::NAME, position: len - bytes.len(), reason })
+        Err(DecodeError {
+            field: Self::NAME,
+            position: len - bytes.len(),
+            reason,
+        })
     }
 }
 

@@ -53,7 +53,12 @@ impl Records {
 
     /// Creates a payload from pieces, in their order.
     pub fn from_pieces(pieces: impl IntoIterator<Item = Piece>) -> Self {
-        Records { pieces: pieces.into_iter().filter(|piece| !piece.is_empty()).collect() }
+        Records {
+            pieces: pieces
+                .into_iter()
+                .filter(|piece| !piece.is_empty())
+                .collect(),
+        }
     }
 
     /// The length in bytes.
@@ -83,7 +88,9 @@ impl From<Bytes> for Records {
         if bytes.is_empty() {
             return Records::empty();
         }
-        Records { pieces: smallvec![Piece::Bytes(bytes)] }
+        Records {
+            pieces: smallvec![Piece::Bytes(bytes)],
+        }
     }
 }
 

@@ -67,13 +67,20 @@ impl<'a> Reader<'a> {
 
     /// Returns an error at the current position.
     pub fn fail<T>(&self, reason: DecodeReason) -> Result<T, DecodeError> {
-        Err(DecodeError { field: self.field, position: self.position, reason })
+        Err(DecodeError {
+            field: self.field,
+            position: self.position,
+            reason,
+        })
     }
 
     /// Reads `len` bytes.
     pub fn take(&mut self, len: usize) -> Result<&'a [u8], DecodeError> {
         let left = self.remaining();
-        let new_position = self.position.checked_add(len).filter(|end| *end <= self.end);
+        let new_position = self
+            .position
+            .checked_add(len)
+            .filter(|end| *end <= self.end);
         match new_position
             .and_then(|end| self.frame.get(self.position..end).map(|bytes| (bytes, end)))
         {

@@ -90,7 +90,10 @@ pub struct Encoder {
 impl Encoder {
     /// Creates an encoder with capacity for `copied` bytes ([`Counter::copied`]).
     pub fn with_capacity(copied: usize) -> Self {
-        Encoder { buffer: BytesMut::with_capacity(copied), ..Encoder::default() }
+        Encoder {
+            buffer: BytesMut::with_capacity(copied),
+            ..Encoder::default()
+        }
     }
 
     /// Reserves capacity for `copied` more bytes.
@@ -113,7 +116,10 @@ impl Encoder {
     pub fn take(&mut self) -> Encoded {
         self.flush();
         let len = std::mem::take(&mut self.len);
-        Encoded { pieces: std::mem::take(&mut self.pieces), len }
+        Encoded {
+            pieces: std::mem::take(&mut self.pieces),
+            len,
+        }
     }
 
     /// Returns everything appended.
@@ -122,7 +128,10 @@ impl Encoder {
             let last = std::mem::take(&mut self.buffer).freeze();
             self.pieces.push(Piece::Bytes(last));
         }
-        Encoded { pieces: self.pieces, len: self.len }
+        Encoded {
+            pieces: self.pieces,
+            len: self.len,
+        }
     }
 
     fn flush(&mut self) {

@@ -113,7 +113,11 @@ pub trait Nullable: Value {
         version: Version,
     ) -> Result<Option<Self>, DecodeError> {
         let null_marker = i8::from_be_bytes(reader.read_array()?);
-        if null_marker < 0 { Ok(None) } else { Self::decode_value(reader, version).map(Some) }
+        if null_marker < 0 {
+            Ok(None)
+        } else {
+            Self::decode_value(reader, version).map(Some)
+        }
     }
 }
 
@@ -143,7 +147,10 @@ pub fn put_required<T: Value, S: Sink>(
 ) -> Result<(), EncodeError> {
     match value {
         Some(value) => value.encode_value(sink, version),
-        None => Err(EncodeError::Null { field, version: version.number() }),
+        None => Err(EncodeError::Null {
+            field,
+            version: version.number(),
+        }),
     }
 }
 
@@ -161,9 +168,10 @@ pub fn put_tagged<T: Value, S: Sink>(
     value.encode_value(&mut size, version)?;
     let len = size.total();
     sink.put_uvarint(tag);
-    sink.put_uvarint(
-        u32::try_from(len).map_err(|_| EncodeError::TooLong { what: "tagged field", len })?,
-    );
+    sink.put_uvarint(u32::try_from(len).map_err(|_| EncodeError::TooLong {
+        what: "tagged field",
+        len,
+    })?);
     value.encode_value(sink, version)
 }
 
@@ -270,7 +278,12 @@ impl LengthPrefix {
         match self {
             LengthPrefix::Int16 => match i16::try_from(wire_len) {
                 Ok(wire_len) => sink.put(&wire_len.to_be_bytes()),
-                Err(_) => return Err(EncodeError::TooLong { what, len: TEXT_LEN_MAX + 1 }),
+                Err(_) => {
+                    return Err(EncodeError::TooLong {
+                        what,
+                        len: TEXT_LEN_MAX + 1,
+                    });
+                }
             },
             LengthPrefix::Int32 => sink.put(&wire_len.to_be_bytes()),
         }

@@ -167,8 +167,9 @@ impl RemoteLogCache {
         offsets: Range<Offset>,
     ) -> Result<Arc<RemoteObject>, CacheMiss> {
         let inner = self.inner().map_err(CacheMiss::Failed)?;
-        let partition =
-            self.partition(RemotePartition::prefix_of(manifest)).map_err(CacheMiss::Failed)?;
+        let partition = self
+            .partition(RemotePartition::prefix_of(manifest))
+            .map_err(CacheMiss::Failed)?;
         let offset = offsets.start;
         let mut state = inner.state.lock();
         // Slots are keyed by their exclusive end offset.
@@ -179,16 +180,20 @@ impl RemoteLogCache {
             .filter(|((name, _), _)| *name == partition.prefix);
 
         if let Some((_, slot)) = candidate
-            && let Some(object) =
-                slot.cell.get().filter(|object| object.offsets.start <= offset).cloned()
+            && let Some(object) = slot
+                .cell
+                .get()
+                .filter(|object| object.offsets.start <= offset)
+                .cloned()
         {
             slot.last_used = inner.env.clock.monotonic();
             let is_first_read = !slot.has_been_read;
             slot.has_been_read = true;
             if is_first_read {
                 // The reader is sequential if the preceding object is cached too.
-                let is_sequential =
-                    state.slots.contains_key(&(partition.prefix.clone(), object.offsets.start));
+                let is_sequential = state
+                    .slots
+                    .contains_key(&(partition.prefix.clone(), object.offsets.start));
                 let read_ahead = inner.clone().read_ahead(
                     partition,
                     manifest.clone(),
@@ -216,7 +221,9 @@ impl RemoteLogCache {
         }
 
         let (error_sender, download) = watch::channel(None);
-        state.downloads.insert(key.clone(), Download(download.clone()));
+        state
+            .downloads
+            .insert(key.clone(), Download(download.clone()));
         let cache = inner.clone();
         let manifest = manifest.clone();
         inner.spawn(async move {
@@ -234,7 +241,10 @@ impl RemoteLogCache {
     pub fn mark_read_to_end(&self, manifest: &str, object: &RemoteObject) {
         let Some(inner) = &self.0 else { return };
         let mut state = inner.state.lock();
-        let key: CacheKey = (RemotePartition::prefix_of(manifest).into(), object.offsets.end);
+        let key: CacheKey = (
+            RemotePartition::prefix_of(manifest).into(),
+            object.offsets.end,
+        );
         if let Some(slot) = state.slots.get_mut(&key) {
             slot.is_read_to_end = true;
         }
@@ -281,7 +291,10 @@ impl RemoteLogCache {
                     let end = object.offsets.end;
                     let search =
                         env::blocking(move || object.offset_for_timestamp(from, timestamp));
-                    match search.await.map_err(|error| BucketError::Failed(error.to_string()))? {
+                    match search
+                        .await
+                        .map_err(|error| BucketError::Failed(error.to_string()))?
+                    {
                         None => from = end,
                         timed_offset => return Ok(timed_offset),
                     }
@@ -293,7 +306,11 @@ impl RemoteLogCache {
     /// Calls `keep` with the last failed read of each partition and that partition's prefix. Forgets the failures for which it returns false.
     pub fn retain_read_failures(&self, mut keep: impl FnMut(&str, &mut ReadFailure) -> bool) {
         if let Some(inner) = &self.0 {
-            inner.state.lock().read_failures.retain(|prefix, loss| keep(prefix, loss));
+            inner
+                .state
+                .lock()
+                .read_failures
+                .retain(|prefix, loss| keep(prefix, loss));
         }
     }
 
@@ -326,32 +343,39 @@ impl CacheInner {
         manifest: &Arc<str>,
         offset: Offset,
     ) -> Result<(), BucketError> {
-        let (error, offsets, missing) = match first_entry_ending_after(partition, manifest, offset)
-            .await
-        {
-            Ok(None) => (gap_error(partition, offset), offset..offset.next(), MissingPart::Entry),
-            Ok(Some(entry)) if entry.first > offset.0 => {
-                (gap_error(partition, offset), offset..Offset(entry.first), MissingPart::Entry)
-            }
-            Ok(Some(entry)) => {
-                // The lock makes downloads wait for memory in order.
-                let admission = self.admission_lock.lock().await;
-                let cell = loop {
-                    match self.try_reserve_slot(partition, &entry) {
-                        Some(cell) => break cell,
-                        None => env::clock::sleep(MEMORY_POLL_INTERVAL).await,
-                    }
-                };
+        let (error, offsets, missing) =
+            match first_entry_ending_after(partition, manifest, offset).await {
+                Ok(None) => (
+                    gap_error(partition, offset),
+                    offset..offset.next(),
+                    MissingPart::Entry,
+                ),
+                Ok(Some(entry)) if entry.first > offset.0 => (
+                    gap_error(partition, offset),
+                    offset..Offset(entry.first),
+                    MissingPart::Entry,
+                ),
+                Ok(Some(entry)) => {
+                    // The lock makes downloads wait for memory in order.
+                    let admission = self.admission_lock.lock().await;
+                    let cell = loop {
+                        match self.try_reserve_slot(partition, &entry) {
+                            Some(cell) => break cell,
+                            None => env::clock::sleep(MEMORY_POLL_INTERVAL).await,
+                        }
+                    };
 
-                drop(admission);
-                match self.download_into(partition, &entry, &cell).await {
-                    Ok(()) => return Ok(()),
-                    Err(error) => (error, offset..Offset(entry.end), MissingPart::Object),
+                    drop(admission);
+                    match self.download_into(partition, &entry, &cell).await {
+                        Ok(()) => return Ok(()),
+                        Err(error) => (error, offset..Offset(entry.end), MissingPart::Object),
+                    }
                 }
-            }
-            Err(error) => (error, offset..offset.next(), MissingPart::Manifest),
-        };
-        Err(self.record_read_failure(partition, manifest, error, offsets, missing).await)
+                Err(error) => (error, offset..offset.next(), MissingPart::Manifest),
+            };
+        Err(self
+            .record_read_failure(partition, manifest, error, offsets, missing)
+            .await)
     }
 
     /// Records a failed read from tiered storage for its partition, and returns the error for the reader.
@@ -367,19 +391,35 @@ impl CacheInner {
     ) -> BucketError {
         let error = match error {
             BucketError::Failed(_) => error,
-            _ => match self.bucket.get(&cluster_marker_key(manifest), MARKER_BYTES_MAX).await {
+            _ => match self
+                .bucket
+                .get(&cluster_marker_key(manifest), MARKER_BYTES_MAX)
+                .await
+            {
                 Ok(_) => error,
                 Err(request_error @ BucketError::Failed(_)) => request_error,
                 Err(other) => BucketError::Failed(other.to_string()),
             },
         };
 
-        let missing =
-            if matches!(error, BucketError::Failed(_)) { MissingPart::Response } else { missing };
+        let missing = if matches!(error, BucketError::Failed(_)) {
+            MissingPart::Response
+        } else {
+            missing
+        };
         let manifest = manifest.clone();
         let failed_at = self.env.clock.monotonic();
-        let loss = ReadFailure { offsets, error: error.clone(), missing, manifest, failed_at };
-        self.state.lock().read_failures.insert(partition.prefix.clone(), loss);
+        let loss = ReadFailure {
+            offsets,
+            error: error.clone(),
+            missing,
+            manifest,
+            failed_at,
+        };
+        self.state
+            .lock()
+            .read_failures
+            .insert(partition.prefix.clone(), loss);
         // The leader rebuilds a lost manifest from the names of the objects, so the reader gets a retriable error.
         if missing == MissingPart::Manifest {
             BucketError::Failed(error.to_string())
@@ -439,7 +479,9 @@ impl CacheInner {
 
         // A rebuilt manifest can give an earlier first offset to the object with this end.
         let covers_entry = |slot: &&Slot| {
-            slot.cell.get().is_none_or(|object| object.offsets.start.0 <= entry.first)
+            slot.cell
+                .get()
+                .is_none_or(|object| object.offsets.start.0 <= entry.first)
         };
         if let Some(slot) = state.slots.get(&key).filter(covers_entry) {
             return Some(slot.cell.clone());
@@ -488,7 +530,11 @@ impl CacheInner {
             .map(drop);
         let key = (partition.prefix.clone(), Offset(entry.end));
         let mut state = self.state.lock();
-        match state.slots.get_mut(&key).filter(|slot| Arc::ptr_eq(&slot.cell, cell)) {
+        match state
+            .slots
+            .get_mut(&key)
+            .filter(|slot| Arc::ptr_eq(&slot.cell, cell))
+        {
             // Protects the object from eviction until the reader that waited for it has read it.
             Some(slot) if result.is_ok() => {
                 slot.last_used = self.env.clock.monotonic();
@@ -531,12 +577,16 @@ async fn next_search_offset(
     timestamp: Timestamp,
 ) -> Result<Option<Offset>, BucketError> {
     let manifest = partition.get_manifest(manifest_key).await?;
-    let matching = partition.find_entry(&manifest, offsets.start.0, timestamp.0).await?;
+    let matching = partition
+        .find_entry(&manifest, offsets.start.0, timestamp.0)
+        .await?;
     let next = matching
         .map_or(offsets.end, |entry| Offset(entry.first).min(offsets.end))
         .max(offsets.start);
     if next > offsets.start {
-        let previous = partition.find_entry(&manifest, next.0 - 1, i64::MIN).await?;
+        let previous = partition
+            .find_entry(&manifest, next.0 - 1, i64::MIN)
+            .await?;
         let follows_gap = previous.is_none_or(|entry| entry.first >= next.0);
         if follows_gap {
             return Ok(Some(next - 1));
@@ -546,5 +596,8 @@ async fn next_search_offset(
 }
 
 fn gap_error(partition: &RemotePartition, offset: Offset) -> BucketError {
-    BucketError::Missing(format!("the object for offset {offset} in {}", partition.prefix))
+    BucketError::Missing(format!(
+        "the object for offset {offset} in {}",
+        partition.prefix
+    ))
 }

@@ -51,7 +51,11 @@ impl RemotePartition {
     /// Creates a handle with its own cache of manifests.
     #[must_use]
     pub fn new(bucket: &Bucket, prefix: &str) -> RemotePartition {
-        RemotePartition { bucket: bucket.clone(), prefix: prefix.into(), manifests: Arc::default() }
+        RemotePartition {
+            bucket: bucket.clone(),
+            prefix: prefix.into(),
+            manifests: Arc::default(),
+        }
     }
 
     /// The prefix of the partition that the manifest with this key belongs to.
@@ -78,7 +82,9 @@ impl RemotePartition {
         entry: &ManifestEntry,
         content: Bytes,
     ) -> Result<(), BucketError> {
-        self.bucket.put_verified(&self.object_key(entry), content).await
+        self.bucket
+            .put_verified(&self.object_key(entry), content)
+            .await
     }
 
     /// Downloads the object with record batches that a manifest entry names, and verifies its checksum.
@@ -88,7 +94,9 @@ impl RemotePartition {
         let entry = entry.clone();
         let stored = self.bucket.get(&key, entry.bytes).await?;
         let parsing = env::blocking(move || RemoteObject::open(&key, &entry, &stored));
-        parsing.await.map_err(|error| BucketError::Failed(error.to_string()))?
+        parsing
+            .await
+            .map_err(|error| BucketError::Failed(error.to_string()))?
     }
 
     /// Reads a manifest, which lists a partition's objects in tiered storage, or one of its pages of older entries. Both never change, so they are cached by `key`.
@@ -156,8 +164,12 @@ impl RemotePartition {
         let matches =
             |entry: &&ManifestEntry| entry.end > from && entry.max_timestamp >= min_timestamp;
         for page in manifest.pages.iter().filter(matches) {
-            if let Some(entry) =
-                self.get_manifest(&self.object_key(page)).await?.objects.iter().find(matches)
+            if let Some(entry) = self
+                .get_manifest(&self.object_key(page))
+                .await?
+                .objects
+                .iter()
+                .find(matches)
             {
                 return Ok(Some(entry.clone()));
             }
@@ -177,11 +189,17 @@ impl RemotePartition {
         };
         let total =
             size_after_start(&manifest.pages).saturating_add(size_after_start(&manifest.objects));
-        match manifest.pages.iter().find(|page| page.first < start && start < page.end) {
+        match manifest
+            .pages
+            .iter()
+            .find(|page| page.first < start && start < page.end)
+        {
             Some(page) => {
                 let page_bytes_after_start =
                     size_after_start(&self.get_manifest(&self.object_key(page)).await?.objects);
-                Ok(total.saturating_sub(page.bytes).saturating_add(page_bytes_after_start))
+                Ok(total
+                    .saturating_sub(page.bytes)
+                    .saturating_add(page_bytes_after_start))
             }
             None => Ok(total),
         }
@@ -191,7 +209,10 @@ impl RemotePartition {
     #[env::boxed]
     pub async fn put_pages(&self, manifest: &mut Manifest) -> Result<(), BucketError> {
         while let Some(objects @ [first, .., last]) = manifest.objects.get(..PAGE_ENTRIES) {
-            let page = Manifest { pages: Vec::new(), objects: objects.to_vec() };
+            let page = Manifest {
+                pages: Vec::new(),
+                objects: objects.to_vec(),
+            };
             let (content, crc) = encode(&page)?;
             let bytes = objects.iter().map(|entry| entry.bytes).sum();
             let entry = ManifestEntry {
@@ -217,7 +238,10 @@ impl RemotePartition {
     ) -> Result<String, BucketError> {
         self.put_pages(manifest).await?;
         let (content, crc) = encode(manifest)?;
-        let key = format!("{}/{MANIFESTS_DIR}/{revision:020}-{crc}.manifest", self.prefix);
+        let key = format!(
+            "{}/{MANIFESTS_DIR}/{revision:020}-{crc}.manifest",
+            self.prefix
+        );
         self.bucket.put_verified(&key, content).await.map(|()| key)
     }
 
@@ -227,8 +251,10 @@ impl RemotePartition {
         &self,
         min_revision: u64,
     ) -> Result<Vec<(String, u64, i32)>, BucketError> {
-        let keys =
-            self.bucket.list(&format!("{}/{MANIFESTS_DIR}", self.prefix), usize::MAX).await?;
+        let keys = self
+            .bucket
+            .list(&format!("{}/{MANIFESTS_DIR}", self.prefix), usize::MAX)
+            .await?;
         let mut manifests = Vec::new();
         for key in &keys {
             let Some(revision) = leading_number(key).filter(|parsed| *parsed >= min_revision)
@@ -237,7 +263,10 @@ impl RemotePartition {
             };
             let find_last_entry = async {
                 let manifest = self.get_manifest(key).await?;
-                let last_offset = manifest.entries().next_back().map_or(0, |entry| entry.end - 1);
+                let last_offset = manifest
+                    .entries()
+                    .next_back()
+                    .map_or(0, |entry| entry.end - 1);
                 self.find_entry(&manifest, last_offset, i64::MIN).await
             };
             match find_last_entry.await {
@@ -254,7 +283,10 @@ impl RemotePartition {
 
     /// The names of the objects and pages in the bucket.
     pub async fn list_names(&self) -> Result<Vec<String>, BucketError> {
-        let names = self.bucket.list(&format!("{}/{RECORDS_DIR}", self.prefix), usize::MAX).await?;
+        let names = self
+            .bucket
+            .list(&format!("{}/{RECORDS_DIR}", self.prefix), usize::MAX)
+            .await?;
         Ok(names.iter().map(|key| base_name(key).to_owned()).collect())
     }
 
@@ -276,8 +308,10 @@ impl RemotePartition {
         &self,
         revision: u64,
     ) -> Result<Option<String>, BucketError> {
-        let names =
-            self.bucket.list(&format!("{}/{MANIFESTS_DIR}", self.prefix), usize::MAX).await?;
+        let names = self
+            .bucket
+            .list(&format!("{}/{MANIFESTS_DIR}", self.prefix), usize::MAX)
+            .await?;
         Ok(names
             .into_iter()
             .filter(|name| name.ends_with(".manifest") && leading_number(name) > Some(revision))
@@ -300,7 +334,10 @@ impl RemotePartition {
 
         let entries = Vec::from_iter(listed.into_iter().map(|(entry, _)| entry));
         let objects = chain::find_chain(&entries, offsets, bytes);
-        Ok(objects.map(|objects| Manifest { pages: Vec::new(), objects }))
+        Ok(objects.map(|objects| Manifest {
+            pages: Vec::new(),
+            objects,
+        }))
     }
 
     /// Rebuilds a partition's lost manifest from a listing of the bucket. Each object's name has its offsets and the leader epoch of its uploader. Offsets that no object covers remain a gap.
@@ -319,15 +356,21 @@ impl RemotePartition {
             }));
             covering.retain(|(entry, _)| entry.end > offset);
             // The best object can change where the next one begins.
-            let mut end =
-                upcoming.peek().map_or(offsets.end, |(entry, _)| entry.first.min(offsets.end));
+            let mut end = upcoming
+                .peek()
+                .map_or(offsets.end, |(entry, _)| entry.first.min(offsets.end));
 
             // The newest epoch wins: an earlier leader may have uploaded records that an unclean election has discarded.
-            if let Some((entry, _)) =
-                covering.iter().max_by_key(|(entry, epoch)| (*epoch, entry.end))
+            if let Some((entry, _)) = covering
+                .iter()
+                .max_by_key(|(entry, epoch)| (*epoch, entry.end))
             {
                 end = end.min(entry.end);
-                match manifest.objects.last_mut().filter(|last| last.name == entry.name) {
+                match manifest
+                    .objects
+                    .last_mut()
+                    .filter(|last| last.name == entry.name)
+                {
                     Some(last) => last.end = end,
                     None => {
                         manifest.objects.push(ManifestEntry {
@@ -345,7 +388,8 @@ impl RemotePartition {
 
     /// Deletes the objects and pages that end at or before `start`.
     pub async fn delete_below(&self, start: i64) -> Result<(), BucketError> {
-        self.delete_numbered_below(RECORDS_DIR, start.unsigned_abs().saturating_add(1)).await
+        self.delete_numbered_below(RECORDS_DIR, start.unsigned_abs().saturating_add(1))
+            .await
     }
 
     /// Deletes the manifests before a revision.
@@ -358,8 +402,10 @@ impl RemotePartition {
     async fn delete_numbered_below(&self, dir: &str, bound: u64) -> Result<(), BucketError> {
         let mut previous_names = Vec::new();
         loop {
-            let mut names =
-                self.bucket.list(&format!("{}/{dir}", self.prefix), LIST_PAGE_KEYS).await?;
+            let mut names = self
+                .bucket
+                .list(&format!("{}/{dir}", self.prefix), LIST_PAGE_KEYS)
+                .await?;
             names.retain(|name| leading_number(name).is_some_and(|number| number < bound));
             // Nothing is left to delete, or the last deletion had no effect.
             if names == previous_names {

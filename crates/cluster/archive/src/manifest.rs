@@ -38,7 +38,13 @@ impl ManifestEntry {
     /// Returns the entry with its object name set. The name begins with the end offset, so that a listing of the bucket begins with the
     /// objects that retention has passed.
     pub(crate) fn with_name(self, epoch: LeaderEpoch, crc: &str, extension: &str) -> ManifestEntry {
-        let ManifestEntry { first, end, bytes, max_timestamp, .. } = self;
+        let ManifestEntry {
+            first,
+            end,
+            bytes,
+            max_timestamp,
+            ..
+        } = self;
         let time = max_timestamp.cast_unsigned();
         let epoch = epoch.0.max(0);
         ManifestEntry {
@@ -49,7 +55,9 @@ impl ManifestEntry {
 
     /// Parses the name of a tiered-storage object with batches, `END-FIRST-BYTES-TIMESTAMP-EPOCH-CRC.batches`. Returns its manifest entry, and the leader epoch of its uploader. The name lacks the upload time, so that becomes `now_ms`.
     pub(crate) fn from_name(name: &str, now_ms: i64) -> Option<(ManifestEntry, i32)> {
-        let mut parts = name.strip_suffix(ManifestEntry::BATCHES_EXTENSION)?.split('-');
+        let mut parts = name
+            .strip_suffix(ManifestEntry::BATCHES_EXTENSION)?
+            .split('-');
         let entry = ManifestEntry {
             name: name.to_owned(),
             end: parts.next()?.parse().ok()?,
@@ -64,7 +72,11 @@ impl ManifestEntry {
     /// The time from which retention counts its age: the latest timestamp of a record, or else the time of the upload.
     #[must_use]
     pub fn retention_timestamp_ms(&self) -> i64 {
-        if self.max_timestamp > 0 { self.max_timestamp } else { self.uploaded_ms }
+        if self.max_timestamp > 0 {
+            self.max_timestamp
+        } else {
+            self.uploaded_ms
+        }
     }
 }
 
@@ -77,7 +89,10 @@ impl Manifest {
     /// The latest timestamp of a record, or -1.
     #[must_use]
     pub fn max_timestamp(&self) -> i64 {
-        self.entries().map(|entry| entry.max_timestamp).max().unwrap_or(-1)
+        self.entries()
+            .map(|entry| entry.max_timestamp)
+            .max()
+            .unwrap_or(-1)
     }
 
     /// Leaves out the entries that end at or before an offset.

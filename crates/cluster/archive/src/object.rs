@@ -72,14 +72,19 @@ impl ObjectBuilder {
         batch.check_crc()?;
         let header = &batch.header;
         if header.next_offset() > self.offsets.end {
-            if self.epochs.last().is_none_or(|(last, _)| *last != header.leader_epoch) {
+            if self
+                .epochs
+                .last()
+                .is_none_or(|(last, _)| *last != header.leader_epoch)
+            {
                 self.epochs.push((header.leader_epoch, header.base_offset));
             }
             if header.attributes.is_transactional()
                 && let Some(id) = header.producer_id
             {
                 let is_open = !header.attributes.is_control();
-                self.transactions.insert(id, is_open.then_some(header.producer_epoch));
+                self.transactions
+                    .insert(id, is_open.then_some(header.producer_epoch));
             }
             self.bytes.extend_from_slice(batch.bytes);
             self.offsets.end = header.next_offset();
@@ -100,10 +105,16 @@ impl ObjectBuilder {
             aborted.len() * ABORTED_TRANSACTION_BYTES + size_of::<u64>() + TRAILER_BYTES,
         );
         let aborted_fields = aborted.iter().flat_map(|transaction| {
-            [transaction.producer_id.0, transaction.first_offset.0, transaction.marker_offset.0]
+            [
+                transaction.producer_id.0,
+                transaction.first_offset.0,
+                transaction.marker_offset.0,
+            ]
         });
         self.bytes.extend(
-            aborted_fields.flat_map(i64::to_be_bytes).chain((aborted.len() as u64).to_be_bytes()),
+            aborted_fields
+                .flat_map(i64::to_be_bytes)
+                .chain((aborted.len() as u64).to_be_bytes()),
         );
 
         let (content, crc) = seal::append_trailer(self.bytes, BATCHES_KIND);
@@ -115,7 +126,10 @@ impl ObjectBuilder {
             max_timestamp: self.max_timestamp.0,
             uploaded_ms: now_ms,
         };
-        (entry.with_name(epoch, &crc, ManifestEntry::BATCHES_EXTENSION), content)
+        (
+            entry.with_name(epoch, &crc, ManifestEntry::BATCHES_EXTENSION),
+            content,
+        )
     }
 }
 
@@ -149,20 +163,23 @@ impl RemoteObject {
             .checked_mul(ABORTED_TRANSACTION_BYTES)?;
         let (batch_bytes, aborted_bytes) =
             rest.split_at_checked(rest.len().checked_sub(aborted_len)?)?;
-        let aborted = aborted_bytes.chunks_exact(ABORTED_TRANSACTION_BYTES).map(|mut fields| {
-            AbortedTransaction {
+        let aborted = aborted_bytes
+            .chunks_exact(ABORTED_TRANSACTION_BYTES)
+            .map(|mut fields| AbortedTransaction {
                 producer_id: ProducerId(fields.get_i64()),
                 first_offset: Offset(fields.get_i64()),
                 marker_offset: Offset(fields.get_i64()),
-            }
-        });
+            });
 
         let mut index = Vec::new();
         let mut position = 0;
         let mut end = Offset::ZERO;
         for batch in batches(batch_bytes) {
             let batch = batch.ok().filter(|batch| batch.header.base_offset >= end)?;
-            if index.last().is_none_or(|(_, last)| position >= last + INDEX_STEP_BYTES) {
+            if index
+                .last()
+                .is_none_or(|(_, last)| position >= last + INDEX_STEP_BYTES)
+            {
                 index.push((batch.header.base_offset, position));
             }
             position += batch.bytes.len();
@@ -180,9 +197,14 @@ impl RemoteObject {
 
     /// Iterates over the batches of this tiered-storage object, beginning with the one that contains the offset `from`.
     pub fn batches(&self, from: Offset) -> impl Iterator<Item = Batch<'_>> {
-        let index_slot = self.index.partition_point(|(base, _)| *base <= from).saturating_sub(1);
-        let rest =
-            self.index.get(index_slot).and_then(|(_, position)| self.batches.get(*position..));
+        let index_slot = self
+            .index
+            .partition_point(|(base, _)| *base <= from)
+            .saturating_sub(1);
+        let rest = self
+            .index
+            .get(index_slot)
+            .and_then(|(_, position)| self.batches.get(*position..));
         let remaining = batches(rest.unwrap_or_default()).map_while(Result::ok);
         remaining
             .skip_while(move |batch| batch.header.next_offset() <= from)
@@ -239,8 +261,9 @@ impl RemoteObject {
         from: Offset,
         timestamp: Timestamp,
     ) -> Option<TimestampAndOffset> {
-        self.batches(from).filter(|batch| batch.header.max_timestamp >= timestamp).find_map(
-            |batch| {
+        self.batches(from)
+            .filter(|batch| batch.header.max_timestamp >= timestamp)
+            .find_map(|batch| {
                 let header = &batch.header;
                 let leader_epoch = Some(batch.header.leader_epoch).filter(|epoch| epoch.0 >= 0);
                 let Ok(section) = batch.uncompressed_records(DECOMPRESSED_BYTES_MAX) else {
@@ -260,7 +283,6 @@ impl RemoteObject {
                     }
                 });
                 records.find(|record| record.offset >= from && record.timestamp >= timestamp)
-            },
-        )
+            })
     }
 }

@@ -24,7 +24,9 @@ fn object_of(epoch: LeaderEpoch, offsets: std::ops::Range<i64>) -> (ManifestEntr
         for offset in base..base + 2 {
             builder.push(Timestamp(1_000 + offset), None, Some(&[7; 5_000]), &[]);
         }
-        draft.add(&Batch::parse(&builder.build().unwrap()).unwrap()).unwrap();
+        draft
+            .add(&Batch::parse(&builder.build().unwrap()).unwrap())
+            .unwrap();
     }
     draft.finish(&[], epoch, 5)
 }
@@ -43,11 +45,18 @@ impl Bench {
         let sim = Sim::new(1);
         let url = "file:///bucket".to_owned();
         let login = BucketCredentials::Environment;
-        let config = BucketConfig { url, credentials: login, ..BucketConfig::from_url("") };
+        let config = BucketConfig {
+            url,
+            credentials: login,
+            ..BucketConfig::from_url("")
+        };
         let bucket = Bucket::open(&sim.env(), &config).unwrap();
         let folder = RemotePartition::new(&bucket, FOLDER);
         let mut manifest = Manifest::default();
-        bucket.put(&cluster_marker_key(FOLDER), bytes::Bytes::new()).await.unwrap();
+        bucket
+            .put(&cluster_marker_key(FOLDER), bytes::Bytes::new())
+            .await
+            .unwrap();
 
         for first in (0..80).step_by(10) {
             let (entry, content) = object(first..first + 10);
@@ -56,7 +65,13 @@ impl Bench {
         }
 
         let name = folder.put_manifest(&mut manifest, 1).await.unwrap().into();
-        Bench { sim, bucket, folder, manifest, name }
+        Bench {
+            sim,
+            bucket,
+            folder,
+            manifest,
+            name,
+        }
     }
 
     fn cache(&self, bytes_max: u64) -> RemoteLogCache {
@@ -83,7 +98,10 @@ fn the_form_of_an_object_stays() {
     let (entry, content) = object(4..6);
     assert_eq!(
         (&*entry.name, &content[content.len() - 16..][..12]),
-        ("00000000000000000006-4-10095-3ed-2-35fdee93.batches", &b"\0\0\0\0\0\0\0\0WLB1"[..])
+        (
+            "00000000000000000006-4-10095-3ed-2-35fdee93.batches",
+            &b"\0\0\0\0\0\0\0\0WLB1"[..]
+        )
     );
     assert_eq!(ManifestEntry::from_name(&entry.name, 5), Some((entry, 2)));
 }
@@ -95,7 +113,11 @@ fn a_read_takes_whole_batches_within_its_limits() {
     let check = |from, end, bytes_max, at_least_one, expected| {
         let slice = object.read(Offset(from)..Offset(end), bytes_max, at_least_one);
         assert_eq!(
-            (slice.start_offset.0, slice.next_offset.0, slice.len() / 10_000),
+            (
+                slice.start_offset.0,
+                slice.next_offset.0,
+                slice.len() / 10_000
+            ),
             expected,
             "{from}..{end} in {bytes_max}"
         );
@@ -136,17 +158,30 @@ fn damage_is_refused_and_never_panics() {
 
 #[tokio::test]
 async fn pages_answer_like_one_list() {
-    let Bench { folder, manifest, .. } = Bench::new().await;
+    let Bench {
+        folder, manifest, ..
+    } = Bench::new().await;
     assert_eq!((manifest.pages.len(), manifest.objects.len()), (2, 2));
     for from in 0..=80 {
         let found = folder.find_entry(&manifest, from, i64::MIN).await.unwrap();
-        assert_eq!(found.map(|it| it.first), (from < 80).then_some(from / 10 * 10));
+        assert_eq!(
+            found.map(|it| it.first),
+            (from < 80).then_some(from / 10 * 10)
+        );
         assert_eq!(
             folder.size_from(&manifest, from).await.unwrap(),
             (8 - from.unsigned_abs() / 10) * manifest.objects[0].bytes
         );
     }
-    assert_eq!(folder.find_entry(&manifest, 0, 1_045).await.unwrap().unwrap().first, 40);
+    assert_eq!(
+        folder
+            .find_entry(&manifest, 0, 1_045)
+            .await
+            .unwrap()
+            .unwrap()
+            .first,
+        40
+    );
 }
 
 #[tokio::test]
@@ -156,11 +191,26 @@ async fn a_listing_rebuilds_the_manifest_with_the_newest_leader_s_objects() {
         let (other, content) = object_of(LeaderEpoch(epoch), offsets);
         folder.put_object(&other, content).await.unwrap();
     }
-    bucket.delete(&[folder.object_key(&object(50..60).0)]).await.unwrap();
+    bucket
+        .delete(&[folder.object_key(&object(50..60).0)])
+        .await
+        .unwrap();
     let rebuilt = folder.rebuild(15..76, 5).await.unwrap();
-    let expected =
-        [(15, 20), (20, 30), (30, 40), (40, 50), (50, 54), (60, 64), (64, 66), (66, 70), (70, 76)];
-    assert_eq!(Vec::from_iter(rebuilt.objects.iter().map(|it| (it.first, it.end))), expected);
+    let expected = [
+        (15, 20),
+        (20, 30),
+        (30, 40),
+        (40, 50),
+        (50, 54),
+        (60, 64),
+        (64, 66),
+        (66, 70),
+        (70, 76),
+    ];
+    assert_eq!(
+        Vec::from_iter(rebuilt.objects.iter().map(|it| (it.first, it.end))),
+        expected
+    );
 }
 
 #[tokio::test]
@@ -201,13 +251,24 @@ async fn a_reader_downloads_each_object_once_in_a_small_cache() {
 async fn an_object_is_lost_only_in_the_right_bucket() {
     let bench = Bench::new().await;
     let name = bench.folder.object_key(&bench.manifest.objects[0]);
-    bench.bucket.delete(std::slice::from_ref(&name)).await.unwrap();
+    bench
+        .bucket
+        .delete(std::slice::from_ref(&name))
+        .await
+        .unwrap();
     assert_eq!(
         bench.read(&bench.cache(1 << 20), 65).await.unwrap_err(),
         BucketError::Missing(name)
     );
-    bench.bucket.delete(&[cluster_marker_key(FOLDER)]).await.unwrap();
-    assert!(matches!(bench.read(&bench.cache(1 << 20), 65).await, Err(BucketError::Failed(_))));
+    bench
+        .bucket
+        .delete(&[cluster_marker_key(FOLDER)])
+        .await
+        .unwrap();
+    assert!(matches!(
+        bench.read(&bench.cache(1 << 20), 65).await,
+        Err(BucketError::Failed(_))
+    ));
 }
 
 #[tokio::test]
@@ -216,8 +277,9 @@ async fn a_missing_manifest_is_no_loss_of_records() {
     bench.folder.delete_before(2).await.unwrap();
     let cache = bench.cache(1 << 20);
     let mut losses = Vec::new();
-    let searched =
-        cache.offset_for_timestamp(&bench.name, Offset(0)..Offset(80), Timestamp(0)).await;
+    let searched = cache
+        .offset_for_timestamp(&bench.name, Offset(0)..Offset(80), Timestamp(0))
+        .await;
     assert!(matches!(searched, Err(BucketError::Failed(_))));
 
     cache.retain_read_failures(|_, it| {
@@ -233,17 +295,35 @@ async fn a_search_by_time_stops_at_a_hole() {
     let lost = [30..40, 70..80].map(|it| bench.folder.object_key(&object(it).0));
     bench.bucket.delete(&lost).await.unwrap();
     let mut rebuilt = bench.folder.rebuild(0..80, 5).await.unwrap();
-    let name = bench.folder.put_manifest(&mut rebuilt, 2).await.unwrap().into();
-    for (time, expected) in [(1_025, Some(25)), (1_035, None), (1_055, Some(55)), (1_075, None)] {
+    let name = bench
+        .folder
+        .put_manifest(&mut rebuilt, 2)
+        .await
+        .unwrap()
+        .into();
+    for (time, expected) in [
+        (1_025, Some(25)),
+        (1_035, None),
+        (1_055, Some(55)),
+        (1_075, None),
+    ] {
         let cache = bench.cache(1 << 20);
-        let found = cache.offset_for_timestamp(&name, Offset(0)..Offset(80), Timestamp(time)).await;
-        assert_eq!(found.ok().map(|it| it.unwrap().offset.0), expected, "{time}");
+        let found = cache
+            .offset_for_timestamp(&name, Offset(0)..Offset(80), Timestamp(time))
+            .await;
+        assert_eq!(
+            found.ok().map(|it| it.unwrap().offset.0),
+            expected,
+            "{time}"
+        );
     }
 }
 
 #[tokio::test]
 async fn a_lost_manifest_is_retraced_past_the_objects_of_a_clone() {
-    let Bench { folder, manifest, .. } = Bench::new().await;
+    let Bench {
+        folder, manifest, ..
+    } = Bench::new().await;
     for offsets in [44..60, 70..76, 76..80] {
         let (entry, content) = object_of(LeaderEpoch(3), offsets);
         folder.put_object(&entry, content).await.unwrap();

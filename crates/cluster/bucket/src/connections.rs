@@ -140,18 +140,28 @@ impl ConnectionPool {
     fn take_idle(&self, server: &str) -> Option<Connection> {
         let mut idle = self.0.idle.lock();
         let now = self.0.plain_env.clock.monotonic();
-        idle.retain(|IdleConnection { connection, last_used_at, .. }| {
-            now.saturating_sub(*last_used_at) < IDLE_TIMEOUT && !connection.is_closed()
-        });
+        idle.retain(
+            |IdleConnection {
+                 connection,
+                 last_used_at,
+                 ..
+             }| {
+                now.saturating_sub(*last_used_at) < IDLE_TIMEOUT && !connection.is_closed()
+            },
+        );
         let index = idle.iter().rposition(|entry| entry.server == server)?;
         Some(idle.remove(index).connection)
     }
 
     /// Opens a connection to the server of `url`, with TLS for `https`. Limits the kernel's send buffer, so that the socket's counters show the progress of an upload.
     async fn connect_to(&self, url: &Uri) -> Result<Connection, web::HttpError> {
-        let PoolState { plain_env, tls_env, .. } = &*self.0;
+        let PoolState {
+            plain_env, tls_env, ..
+        } = &*self.0;
         let env = match url.scheme_str() {
-            Some("https") => tls_env.get_or_init(|| env_with_tls(plain_env, None)).clone()?,
+            Some("https") => tls_env
+                .get_or_init(|| env_with_tls(plain_env, None))
+                .clone()?,
             _ => plain_env.clone(),
         };
 
@@ -176,7 +186,9 @@ async fn send_request(
         .collect::<Result<Vec<_>, web::HttpError>>()?;
     let body = body.collect().await?.to_bytes();
 
-    let response = connection.send(head.method.clone(), &head.uri, &headers, body).await?;
+    let response = connection
+        .send(head.method.clone(), &head.uri, &headers, body)
+        .await?;
     let (head, body) = response.into_parts();
     let body = web::read_body(Response::new(body), RESPONSE_BYTES_MAX).await?;
     let body = HttpResponseBody::new(Full::new(body).map_err(|never| match never {}));
@@ -186,8 +198,9 @@ async fn send_request(
 /// Decides whether a failed connection is worth a retry. A rejected TLS handshake, as for a bad certificate, is permanent, and shows as `InvalidData`. Every other failure is transient.
 #[expect(clippy::needless_pass_by_value, reason = "for map_err")]
 fn classify_connection_error(failure: web::HttpError) -> AttemptError {
-    let causes =
-        std::iter::successors(Some(&*failure as &dyn Error), |root_cause| (*root_cause).source());
+    let causes = std::iter::successors(Some(&*failure as &dyn Error), |root_cause| {
+        (*root_cause).source()
+    });
     let root_cause = sanitize_message(&causes.last().map(ToString::to_string).unwrap_or_default());
     match failure.downcast_ref::<io::Error>().map(io::Error::kind) {
         Some(io::ErrorKind::InvalidData) => BucketError::Failed(root_cause).into(),
@@ -213,8 +226,9 @@ impl HttpService for ConnectionPool {
         let to_http_error = |error: AttemptError| HttpError::new(HttpErrorKind::Request, error);
         let pool = self.clone();
         Box::pin(async move {
-            let result =
-                self.run_on_pool_threads(async move { pool.round_trip(request).await }).await;
+            let result = self
+                .run_on_pool_threads(async move { pool.round_trip(request).await })
+                .await;
             result
                 .unwrap_or_else(|| Err(AttemptError::Transient(CANCELLED.to_owned())))
                 .map_err(to_http_error)

@@ -83,24 +83,37 @@ impl ContainerCredentials {
         if let Some(token) = &self.token {
             request = request.header(AUTHORIZATION, token);
         }
-        let request =
-            request.body(HttpRequestBody::empty()).map_err(|_| permanent_error("is no URL"))?;
+        let request = request
+            .body(HttpRequestBody::empty())
+            .map_err(|_| permanent_error("is no URL"))?;
 
         let transient_error =
             |error: object_store::client::HttpError| AttemptError::Transient(error.to_string());
-        let response = self.connections.call(request).await.map_err(transient_error)?;
+        let response = self
+            .connections
+            .call(request)
+            .await
+            .map_err(transient_error)?;
         if !response.status().is_success() {
             let code = "from AWS_CONTAINER_CREDENTIALS_FULL_URI".to_owned();
-            return Err(ErrorResponse { status: Some(response.status()), code }.into());
+            return Err(ErrorResponse {
+                status: Some(response.status()),
+                code,
+            }
+            .into());
         }
 
-        let body = response.into_body().bytes().await.map_err(transient_error)?;
+        let body = response
+            .into_body()
+            .bytes()
+            .await
+            .map_err(transient_error)?;
         let fields: CredentialsResponse =
             serde_json::from_slice(&body).map_err(|_| permanent_error("returns no credentials"))?;
         let expires_ms = match fields.expiration.as_deref().map(str::parse::<Timestamp>) {
-            Some(time) => {
-                time.map_err(|_| permanent_error("returns no valid expiration"))?.as_millisecond()
-            }
+            Some(time) => time
+                .map_err(|_| permanent_error("returns no valid expiration"))?
+                .as_millisecond(),
             None => i64::MAX,
         };
 
@@ -141,8 +154,10 @@ impl CredentialProvider for ContainerCredentials {
         Self: 'b,
     {
         Box::pin(async move {
-            let to_store_error =
-                |error| object_store::Error::Generic { store: "S3", source: Box::new(error) };
+            let to_store_error = |error| object_store::Error::Generic {
+                store: "S3",
+                source: Box::new(error),
+            };
             self.cached_or_fetch().await.map_err(to_store_error)
         })
     }

@@ -76,28 +76,34 @@ impl DirectoryStore {
 
             let outcome =
                 run_with_stall_timeout(|| progress.0.load(Ordering::Relaxed), task).await?;
-            outcome.map_err(io::Error::other).flatten().map_err(|error| {
-                let cause = format!("{}: {error}", self.root.display());
-                match error.kind() {
-                    ErrorKind::NotFound => BucketError::Missing(name.to_owned()).into(),
-                    // A read reports an object that is larger than expected in this way.
-                    ErrorKind::FileTooLarge => BucketError::Damaged(name.to_owned()).into(),
-                    ErrorKind::PermissionDenied
-                    | ErrorKind::ReadOnlyFilesystem
-                    | ErrorKind::NotADirectory
-                    | ErrorKind::IsADirectory
-                    | ErrorKind::AlreadyExists
-                    | ErrorKind::InvalidFilename => BucketError::Failed(cause).into(),
-                    _ => AttemptError::Transient(cause),
-                }
-            })
+            outcome
+                .map_err(io::Error::other)
+                .flatten()
+                .map_err(|error| {
+                    let cause = format!("{}: {error}", self.root.display());
+                    match error.kind() {
+                        ErrorKind::NotFound => BucketError::Missing(name.to_owned()).into(),
+                        // A read reports an object that is larger than expected in this way.
+                        ErrorKind::FileTooLarge => BucketError::Damaged(name.to_owned()).into(),
+                        ErrorKind::PermissionDenied
+                        | ErrorKind::ReadOnlyFilesystem
+                        | ErrorKind::NotADirectory
+                        | ErrorKind::IsADirectory
+                        | ErrorKind::AlreadyExists
+                        | ErrorKind::InvalidFilename => BucketError::Failed(cause).into(),
+                        _ => AttemptError::Transient(cause),
+                    }
+                })
         })
     }
 }
 
 impl Store for DirectoryStore {
     fn with_private_root(&self) -> Option<Arc<dyn Store>> {
-        Some(Arc::new(DirectoryStore { has_private_root: true, ..self.clone() }))
+        Some(Arc::new(DirectoryStore {
+            has_private_root: true,
+            ..self.clone()
+        }))
     }
 
     /// Writes an object as a file, durably and atomically: under a temporary name, and then by a rename.
@@ -144,7 +150,9 @@ impl Store for DirectoryStore {
                 .filter(|len| *len <= bytes_max)
                 .and_then(|len| len.try_into().ok());
             let mut content = vec![0; len.ok_or(ErrorKind::FileTooLarge)?];
-            for (chunk, position) in content.chunks_mut(CHUNK_BYTES).zip((0..).step_by(CHUNK_BYTES))
+            for (chunk, position) in content
+                .chunks_mut(CHUNK_BYTES)
+                .zip((0..).step_by(CHUNK_BYTES))
             {
                 file.read_exact_at(chunk, position)?;
                 progress.advance();
@@ -166,12 +174,13 @@ impl Store for DirectoryStore {
     fn delete<'a>(&'a self, names: &'a [String]) -> AttemptFuture<'a, ()> {
         let names = names.to_vec();
         self.run_blocking("", move |disk, root, progress| {
-            names.iter().inspect(|_| progress.advance()).try_for_each(|name| {
-                match disk.remove_file(&root.join(name)) {
+            names
+                .iter()
+                .inspect(|_| progress.advance())
+                .try_for_each(|name| match disk.remove_file(&root.join(name)) {
                     Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
                     outcome => outcome,
-                }
-            })
+                })
         })
     }
 }
@@ -186,7 +195,10 @@ fn write_atomically(
     progress: &Progress,
 ) -> io::Result<()> {
     let dir = path.parent().unwrap_or(path);
-    let missing_dirs = dir.ancestors().take_while(|ancestor| !disk.exists(ancestor)).count();
+    let missing_dirs = dir
+        .ancestors()
+        .take_while(|ancestor| !disk.exists(ancestor))
+        .count();
     if let Some(root) = private_root.filter(|root| !disk.exists(root)) {
         disk.create_secret_dir(root)?;
     }
@@ -205,7 +217,9 @@ fn write_atomically(
     // Drop the file from the page cache. The check of an upload then reads the disk, and old records take no memory from live ones.
     file.evict();
     disk.rename(temp_path, path)?;
-    let dirs_to_sync = dir.ancestors().take(missing_dirs.max(SYNCED_ANCESTORS_MIN) + 1);
+    let dirs_to_sync = dir
+        .ancestors()
+        .take(missing_dirs.max(SYNCED_ANCESTORS_MIN) + 1);
     for (depth, ancestor) in dirs_to_sync.enumerate() {
         let outcome = disk.sync_dir(ancestor);
         // This write has changed only the directories up to this depth. The others are synced in case another thread has just created them.
@@ -236,7 +250,14 @@ fn list_recursively(
             break;
         }
         if entry.is_dir {
-            list_recursively(disk, &path.join(&entry.name), &name, count_max, names, progress)?;
+            list_recursively(
+                disk,
+                &path.join(&entry.name),
+                &name,
+                count_max,
+                names,
+                progress,
+            )?;
         } else {
             names.push(name);
         }

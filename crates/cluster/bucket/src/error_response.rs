@@ -45,13 +45,19 @@ impl ErrorResponse {
     pub(crate) fn from_store_error(error: &object_store::Error) -> Option<ErrorResponse> {
         if let Some(retry_error) = find_cause::<RetryError>(error) {
             let code = retry_error.body().and_then(error_code).unwrap_or_default();
-            return Some(ErrorResponse { status: Some(retry_error.status()?), code });
+            return Some(ErrorResponse {
+                status: Some(retry_error.status()?),
+                code,
+            });
         }
 
         // The library has no public type for the error of a single key of DeleteObjects, so its text is parsed.
         let text = error.to_string();
         let (_, code) = text.strip_suffix(')')?.rsplit_once("(code: ")?;
-        Some(ErrorResponse { status: None, code: code.to_owned() })
+        Some(ErrorResponse {
+            status: None,
+            code: code.to_owned(),
+        })
     }
 
     /// Whether the store lacks the operation, or one of the request's headers.
@@ -65,14 +71,20 @@ impl ErrorResponse {
 
     pub(crate) fn is_transient(&self) -> bool {
         TRANSIENT_CODES.contains(&self.code.as_str())
-            || matches!(self.status.map(u16::from), Some(408 | 409 | 429 | 500 | 502..))
+            || matches!(
+                self.status.map(u16::from),
+                Some(408 | 409 | 429 | 500 | 502..)
+            )
     }
 }
 
 impl From<ErrorResponse> for AttemptError {
     /// Classifies a server's error response as transient or permanent, with its status and code as the message.
     fn from(response: ErrorResponse) -> AttemptError {
-        let status = response.status.map(|status| status.to_string()).unwrap_or_default();
+        let status = response
+            .status
+            .map(|status| status.to_string())
+            .unwrap_or_default();
         let cause = sanitize_message(&format!("{status} {}", response.code));
         if response.is_transient() {
             AttemptError::Transient(cause)
@@ -94,8 +106,12 @@ impl From<object_store::Error> for AttemptError {
             return classified.clone();
         }
 
-        let root_cause =
-            sanitize_message(&causes(&error).last().map(ToString::to_string).unwrap_or_default());
+        let root_cause = sanitize_message(
+            &causes(&error)
+                .last()
+                .map(ToString::to_string)
+                .unwrap_or_default(),
+        );
         // The only other error of a request is a redirect without a target, which means a wrong region.
         if find_cause::<RetryError>(&error).is_some() {
             BucketError::Failed(root_cause).into()

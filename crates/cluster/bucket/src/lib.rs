@@ -87,14 +87,23 @@ impl Bucket {
     /// A handle to this bucket that retries a request for `retry_timeout` after its first failure.
     #[must_use]
     pub fn with_retry_timeout(&self, retry_timeout: Duration) -> Bucket {
-        Bucket { retry_timeout, ..self.clone() }
+        Bucket {
+            retry_timeout,
+            ..self.clone()
+        }
     }
 
     /// A handle to this bucket that creates a missing directory for its owner only. An existing directory keeps its permissions.
     #[must_use]
     pub fn with_private_root(&self) -> Bucket {
-        let store = self.store.with_private_root().unwrap_or_else(|| self.store.clone());
-        Bucket { store, ..self.clone() }
+        let store = self
+            .store
+            .with_private_root()
+            .unwrap_or_else(|| self.store.clone());
+        Bucket {
+            store,
+            ..self.clone()
+        }
     }
 
     /// How long a request is retried after its first failure.
@@ -119,8 +128,11 @@ impl Bucket {
     #[env::boxed]
     pub async fn put(&self, name: &str, content: Bytes) -> Result<(), BucketError> {
         let bytes = content.len() as u64;
-        self.with_retries(&|| self.store.put(name, content.clone(), WriteMode::Overwrite)).await?;
-        self.traffic.bytes_written.fetch_add(bytes, Ordering::Relaxed);
+        self.with_retries(&|| self.store.put(name, content.clone(), WriteMode::Overwrite))
+            .await?;
+        self.traffic
+            .bytes_written
+            .fetch_add(bytes, Ordering::Relaxed);
         Ok(())
     }
 
@@ -130,7 +142,9 @@ impl Bucket {
         self.put(name, content.clone()).await?;
         let is_same = match self.get(name, content.len() as u64).await {
             // The comparison would hold up a thread that serves clients.
-            Ok(stored) => env::blocking(move || stored == content).await.unwrap_or(false),
+            Ok(stored) => env::blocking(move || stored == content)
+                .await
+                .unwrap_or(false),
             Err(error @ BucketError::Failed(_)) => return Err(error),
             // The object is missing, or larger than what was stored.
             Err(_) => false,
@@ -138,7 +152,9 @@ impl Bucket {
         if is_same {
             Ok(())
         } else {
-            Err(BucketError::Failed(format!("it does not return {name} as it was stored")))
+            Err(BucketError::Failed(format!(
+                "it does not return {name} as it was stored"
+            )))
         }
     }
 
@@ -146,8 +162,11 @@ impl Bucket {
     #[env::boxed]
     pub async fn put_if_absent(&self, name: &str, content: Bytes) -> Result<bool, BucketError> {
         let bytes = content.len() as u64;
-        self.with_retries(&|| self.store.put(name, content.clone(), WriteMode::KeepExisting))
-            .await?;
+        self.with_retries(&|| {
+            self.store
+                .put(name, content.clone(), WriteMode::KeepExisting)
+        })
+        .await?;
         // Compare the content: an attempt that timed out may have stored the object, so that the retry found the name taken.
         match self.get(name, bytes).await {
             // The stored object is larger than `content`.
@@ -159,15 +178,20 @@ impl Bucket {
     /// Reads an object. One with more than `bytes_max` is damaged.
     #[env::boxed]
     pub async fn get(&self, name: &str, bytes_max: u64) -> Result<Bytes, BucketError> {
-        let content = self.with_retries(&|| self.store.get(name, bytes_max)).await?;
-        self.traffic.bytes_read.fetch_add(content.len() as u64, Ordering::Relaxed);
+        let content = self
+            .with_retries(&|| self.store.get(name, bytes_max))
+            .await?;
+        self.traffic
+            .bytes_read
+            .fetch_add(content.len() as u64, Ordering::Relaxed);
         Ok(content)
     }
 
     /// The full names of up to `count_max` objects below `prefix`, at any depth. Most stores sort them by their bytes.
     #[env::boxed]
     pub async fn list(&self, prefix: &str, count_max: usize) -> Result<Vec<String>, BucketError> {
-        self.with_retries(&|| self.store.list(prefix, count_max)).await
+        self.with_retries(&|| self.store.list(prefix, count_max))
+            .await
     }
 
     /// Deletes objects. They need not exist.

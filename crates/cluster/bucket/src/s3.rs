@@ -23,19 +23,32 @@ use crate::store::{AttemptFuture, BucketError, Store, WriteMode};
 /// An environment variable of AWS, and the setting of `object_store` that gets its value.
 type EnvSetting = (&'static str, Key);
 
-const ACCESS_KEY_VARIABLES: [EnvSetting; 2] =
-    [("AWS_ACCESS_KEY_ID", Key::AccessKeyId), ("AWS_SECRET_ACCESS_KEY", Key::SecretAccessKey)];
-const WEB_IDENTITY_VARIABLES: [EnvSetting; 2] =
-    [("AWS_WEB_IDENTITY_TOKEN_FILE", Key::WebIdentityTokenFile), ("AWS_ROLE_ARN", Key::RoleArn)];
+const ACCESS_KEY_VARIABLES: [EnvSetting; 2] = [
+    ("AWS_ACCESS_KEY_ID", Key::AccessKeyId),
+    ("AWS_SECRET_ACCESS_KEY", Key::SecretAccessKey),
+];
+const WEB_IDENTITY_VARIABLES: [EnvSetting; 2] = [
+    ("AWS_WEB_IDENTITY_TOKEN_FILE", Key::WebIdentityTokenFile),
+    ("AWS_ROLE_ARN", Key::RoleArn),
+];
 const OPTIONAL_VARIABLES: [EnvSetting; 3] = [
     ("AWS_SESSION_TOKEN", Key::Token),
     ("AWS_ROLE_SESSION_NAME", Key::RoleSessionName),
     ("AWS_ENDPOINT_URL_STS", Key::StsEndpoint),
 ];
 const INSTANCE_VARIABLES: [EnvSetting; 4] = [
-    ("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", Key::ContainerCredentialsRelativeUri),
-    ("AWS_CONTAINER_CREDENTIALS_FULL_URI", Key::ContainerCredentialsFullUri),
-    ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", Key::ContainerAuthorizationTokenFile),
+    (
+        "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
+        Key::ContainerCredentialsRelativeUri,
+    ),
+    (
+        "AWS_CONTAINER_CREDENTIALS_FULL_URI",
+        Key::ContainerCredentialsFullUri,
+    ),
+    (
+        "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE",
+        Key::ContainerAuthorizationTokenFile,
+    ),
     ("AWS_EC2_METADATA_SERVICE_ENDPOINT", Key::MetadataEndpoint),
 ];
 
@@ -59,7 +72,9 @@ impl S3 {
         let (bucket_name, prefix) = location.split_once('/').unwrap_or((location, ""));
         let is_valid_name = |text: &str| {
             !text.is_empty()
-                && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte))
+                && text
+                    .bytes()
+                    .all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte))
         };
         let env_var = |bucket_name: &str| std::env::var(bucket_name).ok();
         let address = BucketAddress::resolve(config, bucket_name, &env_var)?;
@@ -77,7 +92,10 @@ impl S3 {
             .with_region(address.region)
             .with_virtual_hosted_style_request(address.is_virtual_hosted)
             // `Bucket` retries the requests. The library's retries would cover neither the directory store nor a request that hangs.
-            .with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() })
+            .with_retry(RetryConfig {
+                max_retries: 0,
+                ..RetryConfig::default()
+            })
             // A signed payload costs a SHA-256, and the checksum already covers it.
             .with_unsigned_payload(true);
         let builder = match address.endpoint {
@@ -94,25 +112,34 @@ impl S3 {
             let credentials = ContainerCredentials::new(env, &connections, url.clone(), token);
             builder = builder.with_credentials(Arc::new(credentials));
         }
-        let builder = settings
-            .into_iter()
-            .fold(builder, |builder, (key, value)| builder.with_config(key, value));
+        let builder = settings.into_iter().fold(builder, |builder, (key, value)| {
+            builder.with_config(key, value)
+        });
 
         let client = builder.clone().build().map_err(|error| error.to_string())?;
         // The other clients share the first one's credentials.
         let builder = builder.with_credentials(client.credentials().clone());
-        let checksum_client = config
-            .checksum
-            .as_ref()
-            .map(|algorithm| builder.clone().with_config(Key::Checksum, algorithm).build());
+        let checksum_client = config.checksum.as_ref().map(|algorithm| {
+            builder
+                .clone()
+                .with_config(Key::Checksum, algorithm)
+                .build()
+        });
         let single_delete_client = builder.with_disable_bulk_delete(true).build();
         Ok(S3 {
             client,
-            checksum_client: checksum_client.transpose().map_err(|error| error.to_string())?.into(),
+            checksum_client: checksum_client
+                .transpose()
+                .map_err(|error| error.to_string())?
+                .into(),
             single_delete_client: single_delete_client.map_err(|error| error.to_string())?,
             lacks_conditional_writes: AtomicBool::new(false),
             connections,
-            prefix: if prefix.is_root() { String::new() } else { format!("{prefix}/") },
+            prefix: if prefix.is_root() {
+                String::new()
+            } else {
+                format!("{prefix}/")
+            },
         })
     }
 
@@ -132,7 +159,9 @@ impl S3 {
             return self.upload_with(&self.client, path, content, mode).await;
         };
 
-        let outcome = self.upload_with(&checksum_client, path, content, mode.clone()).await;
+        let outcome = self
+            .upload_with(&checksum_client, path, content, mode.clone())
+            .await;
         // An older server does not know the header of a checksum.
         let may_reject_checksum = error_response_of(&outcome).is_some_and(|response| {
             response.is_unsupported()
@@ -163,9 +192,16 @@ impl S3 {
 
         // The library computes the checksum on the thread that calls it, which must not be one that serves clients.
         let upload = async move { client.put_opts(&path, payload, mode.into()).await.map(drop) };
-        let cancelled =
-            || Err(object_store::Error::Generic { store: "S3", source: CANCELLED.into() });
-        self.connections.run_on_pool_threads(upload).await.unwrap_or_else(cancelled)
+        let cancelled = || {
+            Err(object_store::Error::Generic {
+                store: "S3",
+                source: CANCELLED.into(),
+            })
+        };
+        self.connections
+            .run_on_pool_threads(upload)
+            .await
+            .unwrap_or_else(cancelled)
     }
 
     /// Stores an object unless one has its name, which is no error. On a store without conditional writes, it checks with a GET first, so there two writers at the same moment can both succeed.
@@ -195,7 +231,10 @@ impl S3 {
 }
 
 fn error_response_of(outcome: &object_store::Result<()>) -> Option<ErrorResponse> {
-    outcome.as_ref().err().and_then(ErrorResponse::from_store_error)
+    outcome
+        .as_ref()
+        .err()
+        .and_then(ErrorResponse::from_store_error)
 }
 
 /// Deletes objects with `client`. A missing one is no error.
@@ -232,8 +271,10 @@ impl BucketAddress {
                 .map(|value| value.trim().to_owned())
                 .find(|value| !value.is_empty())
         };
-        let region =
-            config.region.clone().or_else(|| first_set(["AWS_REGION", "AWS_DEFAULT_REGION"]));
+        let region = config
+            .region
+            .clone()
+            .or_else(|| first_set(["AWS_REGION", "AWS_DEFAULT_REGION"]));
         let url = config
             .endpoint
             .clone()
@@ -241,8 +282,9 @@ impl BucketAddress {
         let url = url.as_deref().map(normalize_endpoint).transpose()?;
 
         // Amazon's certificate does not cover a name with dots.
-        let is_virtual_hosted =
-            config.is_virtual_hosted.unwrap_or(url.is_none() && !bucket.contains('.'));
+        let is_virtual_hosted = config
+            .is_virtual_hosted
+            .unwrap_or(url.is_none() && !bucket.contains('.'));
         let bucket_host_prefix = format!("://{bucket}.");
         let endpoint = url.map(|url| {
             if is_virtual_hosted && !url.contains(&bucket_host_prefix) {
@@ -269,8 +311,15 @@ fn normalize_endpoint(text: &str) -> Result<String, String> {
     let url = url.ok_or(
         "the endpoint must be a URL such as https://minio.example:9000, without credentials",
     )?;
-    let default_port = if url.scheme_str() == Some("https") { ":443" } else { ":80" };
-    Ok(text.strip_suffix(default_port).unwrap_or(text).to_ascii_lowercase())
+    let default_port = if url.scheme_str() == Some("https") {
+        ":443"
+    } else {
+        ":80"
+    };
+    Ok(text
+        .strip_suffix(default_port)
+        .unwrap_or(text)
+        .to_ascii_lowercase())
 }
 
 /// Returns the credential settings for the `object_store` library: the configured keys, or the AWS environment variables of the chosen source, which `env_var` reads. Fails if keys are incomplete, because the library would then fall back to the machine's role.
@@ -279,8 +328,9 @@ pub(crate) fn credential_settings(
     env_var: &dyn Fn(&str) -> Option<String>,
 ) -> Result<Vec<(Key, String)>, String> {
     let read_variables = |variables: &[EnvSetting]| {
-        let values =
-            variables.iter().map(|(name, key)| Some((*key, env_var(name)?.trim().to_owned())));
+        let values = variables
+            .iter()
+            .map(|(name, key)| Some((*key, env_var(name)?.trim().to_owned())));
         Vec::from_iter(values.flatten().filter(|(_, value)| !value.is_empty()))
     };
 
@@ -292,7 +342,10 @@ pub(crate) fn credential_settings(
         BucketCredentials::Keys(id, secret) => {
             vec![
                 (Key::AccessKeyId, id.clone()),
-                (Key::SecretAccessKey, String::from_utf8_lossy(secret.expose()).into_owned()),
+                (
+                    Key::SecretAccessKey,
+                    String::from_utf8_lossy(secret.expose()).into_owned(),
+                ),
             ]
         }
         BucketCredentials::Environment => {
@@ -302,13 +355,20 @@ pub(crate) fn credential_settings(
                 .map(|variables| read_variables(&variables))
                 .find(|values| values.len() == 2);
             let message = "S3 needs the variables AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_WEB_IDENTITY_TOKEN_FILE and AWS_ROLE_ARN";
-            [complete_source.ok_or(message)?, read_variables(&OPTIONAL_VARIABLES)].concat()
+            [
+                complete_source.ok_or(message)?,
+                read_variables(&OPTIONAL_VARIABLES),
+            ]
+            .concat()
         }
         BucketCredentials::Instance => read_variables(&INSTANCE_VARIABLES),
     };
 
     // The library panics on a value that no header can hold.
-    if settings.iter().any(|(_, value)| value.chars().any(char::is_control)) {
+    if settings
+        .iter()
+        .any(|(_, value)| value.chars().any(char::is_control))
+    {
         Err("the credentials for S3 have a line break or another control character".to_owned())
     } else {
         Ok(settings)
@@ -317,7 +377,12 @@ pub(crate) fn credential_settings(
 
 /// The full URL of a container's credentials endpoint, if the `object_store` library would ignore it because there is no token file. `None` also if there is a relative URL, which comes first as in the AWS SDKs.
 pub(crate) fn container_url_without_token_file(settings: &[(Key, String)]) -> Option<&String> {
-    let get = |setting| settings.iter().find(|(key, _)| *key == setting).map(|(_, value)| value);
+    let get = |setting| {
+        settings
+            .iter()
+            .find(|(key, _)| *key == setting)
+            .map(|(_, value)| value)
+    };
     let is_ignored = get(Key::ContainerCredentialsRelativeUri).is_none()
         && get(Key::ContainerAuthorizationTokenFile).is_none();
     get(Key::ContainerCredentialsFullUri).filter(|_| is_ignored)
@@ -360,7 +425,12 @@ impl Store for S3 {
 
             while let Some(object) = objects.next().await {
                 let name = object?.location;
-                names.push(name.as_ref().strip_prefix(&self.prefix).unwrap_or_default().to_owned());
+                names.push(
+                    name.as_ref()
+                        .strip_prefix(&self.prefix)
+                        .unwrap_or_default()
+                        .to_owned(),
+                );
             }
             Ok(names)
         })
@@ -369,7 +439,10 @@ impl Store for S3 {
     /// Deletes objects with one DeleteObjects request, or one by one if the store lacks that operation.
     fn delete<'a>(&'a self, names: &'a [String]) -> AttemptFuture<'a, ()> {
         Box::pin(async move {
-            let paths = names.iter().map(|name| self.path(name)).collect::<Result<Vec<_>, _>>()?;
+            let paths = names
+                .iter()
+                .map(|name| self.path(name))
+                .collect::<Result<Vec<_>, _>>()?;
             let outcome = delete_with(&self.client, paths.clone()).await;
             if error_response_of(&outcome).is_some_and(|response| response.is_unsupported()) {
                 return Ok(delete_with(&self.single_delete_client, paths).await?);

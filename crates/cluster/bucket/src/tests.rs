@@ -10,7 +10,10 @@ mod stores;
 
 fn config(url: &str) -> BucketConfig {
     let login = BucketCredentials::Keys("id".to_owned(), Secret::new("secret"));
-    BucketConfig { credentials: login, ..BucketConfig::from_url(url) }
+    BucketConfig {
+        credentials: login,
+        ..BucketConfig::from_url(url)
+    }
 }
 
 #[test]
@@ -26,14 +29,25 @@ fn wrong_settings_are_named() {
         ("s3://a:b@c", "only letters"),
         ("s3://a/../b", "prefix"),
     ] {
-        assert!(Bucket::open(&env, &config(url)).unwrap_err().contains(words), "{url}");
+        assert!(
+            Bucket::open(&env, &config(url))
+                .unwrap_err()
+                .contains(words),
+            "{url}"
+        );
     }
 
     let endpoint = Some("minio:9000".to_owned());
     assert!(
-        Bucket::open(&env, &BucketConfig { endpoint, ..config("s3://a") })
-            .unwrap_err()
-            .contains("https://")
+        Bucket::open(
+            &env,
+            &BucketConfig {
+                endpoint,
+                ..config("s3://a")
+            }
+        )
+        .unwrap_err()
+        .contains("https://")
     );
 }
 
@@ -71,13 +85,25 @@ async fn a_directory_keeps_its_objects_through_a_power_cut() {
 
     sim.disk.crash(CrashLoss::Everything);
     let bucket = Bucket::open(&sim.env(), &config("file:///mnt/archive")).unwrap();
-    assert_eq!(bucket.list("a", 9).await.unwrap(), ["a/b/1", "a/b/2", "a/c"]);
+    assert_eq!(
+        bucket.list("a", 9).await.unwrap(),
+        ["a/b/1", "a/b/2", "a/c"]
+    );
     assert_eq!(bucket.list("a", 1).await.unwrap(), ["a/b/1"]);
     assert_eq!(bucket.get("a/b/2", 5).await.unwrap(), "a/b/2");
-    assert_eq!(bucket.get("a/b/2", 4).await, Err(BucketError::Damaged("a/b/2".to_owned())));
+    assert_eq!(
+        bucket.get("a/b/2", 4).await,
+        Err(BucketError::Damaged("a/b/2".to_owned()))
+    );
 
-    bucket.delete(&["a/c".to_owned(), "a/none".to_owned()]).await.unwrap();
-    assert_eq!(bucket.get("a/c", 9).await, Err(BucketError::Missing("a/c".to_owned())));
+    bucket
+        .delete(&["a/c".to_owned(), "a/none".to_owned()])
+        .await
+        .unwrap();
+    assert_eq!(
+        bucket.get("a/c", 9).await,
+        Err(BucketError::Missing("a/c".to_owned()))
+    );
 }
 
 #[test]
@@ -89,15 +115,25 @@ fn settings_come_before_the_variables_of_aws() {
     };
     let check = |config: BucketConfig, expected: &str| {
         let address = s3::BucketAddress::resolve(&config, "logs", &variable).unwrap();
-        assert_eq!(format!("{} {}", address.region, address.endpoint.unwrap()), expected);
+        assert_eq!(
+            format!("{} {}", address.region, address.endpoint.unwrap()),
+            expected
+        );
     };
 
     check(config(""), "eu-west-1 https://store.example");
-    let hosted = BucketConfig { is_virtual_hosted: Some(true), ..config("") };
+    let hosted = BucketConfig {
+        is_virtual_hosted: Some(true),
+        ..config("")
+    };
     check(hosted.clone(), "eu-west-1 https://logs.store.example");
     let endpoint = Some("http://logs.own.example".to_owned());
     check(
-        BucketConfig { endpoint, region: Some("here".to_owned()), ..hosted },
+        BucketConfig {
+            endpoint,
+            region: Some("here".to_owned()),
+            ..hosted
+        },
         "here http://logs.own.example",
     );
 }

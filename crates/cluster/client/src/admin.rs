@@ -43,7 +43,9 @@ impl Admin {
     /// An admin client for this cluster.
     #[must_use]
     pub fn new(cluster: &Cluster) -> Self {
-        Admin { cluster: cluster.clone() }
+        Admin {
+            cluster: cluster.clone(),
+        }
     }
 
     /// All topics with their partitions, sorted by name.
@@ -108,7 +110,10 @@ impl Admin {
     ) -> Result<T, ClientError> {
         let mut backoff = self.cluster.backoff();
         loop {
-            let error = match self.send_once(target, &build_request, &parse_response).await {
+            let error = match self
+                .send_once(target, &build_request, &parse_response)
+                .await
+            {
                 Ok(value) => return Ok(value),
                 Err(error) => error,
             };
@@ -164,5 +169,8 @@ fn check_error_code<R: Request>(
 
 /// The error for a response to `R` that has no entry for `subject`.
 fn missing_in_response<R: Request>(subject: impl Into<String>) -> ClientError {
-    ClientError::MissingInResponse { api: R::KEY.name(), subject: subject.into() }
+    ClientError::MissingInResponse {
+        api: R::KEY.name(),
+        subject: subject.into(),
+    }
 }

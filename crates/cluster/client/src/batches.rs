@@ -38,7 +38,10 @@ pub struct AppendError {
 
 impl From<ClientError> for AppendError {
     fn from(error: ClientError) -> AppendError {
-        AppendError { error, record_errors: Vec::new() }
+        AppendError {
+            error,
+            record_errors: Vec::new(),
+        }
     }
 }
 
@@ -58,7 +61,10 @@ impl Cluster {
             // Record the failure: if such failures continue, the client moves to another broker.
             .inspect_err(|_| self.suspect_stale_metadata())
             .map_err(|code| ClientError::broker(api, "this client", code, None))?;
-        Ok((ProducerId(response.producer_id), ProducerEpoch(response.producer_epoch)))
+        Ok((
+            ProducerId(response.producer_id),
+            ProducerEpoch(response.producer_epoch),
+        ))
     }
 
     /// Sends one batch to the leader of a partition in a Produce request, without retries. With a `topic_id`, a topic that was recreated under the same name counts as unknown.
@@ -70,12 +76,14 @@ impl Cluster {
         records: Bytes,
         acks: Acks,
     ) -> Result<Appended, AppendError> {
-        let Leader { node, topic, .. } =
-            self.leader(&topic_partition.topic, topic_partition.partition).await?;
+        let Leader { node, topic, .. } = self
+            .leader(&topic_partition.topic, topic_partition.partition)
+            .await?;
         if topic_id.is_some() && topic.id != topic_id {
-            return Err(
-                ClientError::UnknownTopic { topic: topic_partition.topic.to_string() }.into()
-            );
+            return Err(ClientError::UnknownTopic {
+                topic: topic_partition.topic.to_string(),
+            }
+            .into());
         }
 
         let connection = self.connect_to_node(node).await?;
@@ -107,7 +115,10 @@ impl Cluster {
         // The broker sends no response with acks=0.
         if acks == Acks::None {
             connection.send_without_response(&request).await?;
-            return Ok(Appended { base_offset: None, append_time: None });
+            return Ok(Appended {
+                base_offset: None,
+                append_time: None,
+            });
         }
 
         let response = connection.send_version(&request, version, timeout).await?;
@@ -135,15 +146,25 @@ impl Cluster {
         producer: ProducerId,
     ) -> Result<Option<i32>, ClientError> {
         let api = DescribeProducersRequest::KEY.name();
-        let leader = self.leader(&topic_partition.topic, topic_partition.partition).await?;
+        let leader = self
+            .leader(&topic_partition.topic, topic_partition.partition)
+            .await?;
         let topic = TopicRequest {
             name: (&*topic_partition.topic).into(),
             partition_indexes: vec![topic_partition.partition],
         };
-        let request = DescribeProducersRequest { topics: vec![topic] };
-        let response = self.connect_to_node(leader.node).await?.send(&request).await?;
-        let Some(partition_response) =
-            response.topics.first().and_then(|topic| topic.partitions.first())
+        let request = DescribeProducersRequest {
+            topics: vec![topic],
+        };
+        let response = self
+            .connect_to_node(leader.node)
+            .await?
+            .send(&request)
+            .await?;
+        let Some(partition_response) = response
+            .topics
+            .first()
+            .and_then(|topic| topic.partitions.first())
         else {
             return Err(ClientError::MissingInResponse {
                 api,
@@ -182,12 +203,18 @@ fn parse_produce_response(
             let message = response.error_message.as_deref().or(first_record_message);
             let api = ProduceRequest::KEY.name();
             let record_errors = response.record_errors.iter().filter_map(|record_error| {
-                let reason = record_error.batch_index_error_message.as_deref().or(message)?;
+                let reason = record_error
+                    .batch_index_error_message
+                    .as_deref()
+                    .or(message)?;
                 Some((record_error.batch_index.try_into().ok()?, reason.to_owned()))
             });
             let error =
                 ClientError::broker(api, format!("records to {topic_partition}"), code, message);
-            Err(AppendError { error, record_errors: record_errors.collect() })
+            Err(AppendError {
+                error,
+                record_errors: record_errors.collect(),
+            })
         }
     }
 }

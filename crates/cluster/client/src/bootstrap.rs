@@ -26,13 +26,18 @@ pub(crate) fn parse(list: &str, security: ClientSecurity) -> Result<Vec<String>,
     let entries = list.split([',', ';']).flat_map(str::split_whitespace);
     let parsed: Vec<String> = entries
         .map(|entry| {
-            parse_address(entry, security)
-                .map_err(|reason| ClientError::BadAddress { address: entry.to_owned(), reason })
+            parse_address(entry, security).map_err(|reason| ClientError::BadAddress {
+                address: entry.to_owned(),
+                reason,
+            })
         })
         .collect::<Result<_, _>>()?;
     if parsed.is_empty() {
         let reason = "give host:port of a running broker".to_owned();
-        return Err(ClientError::BadAddress { address: list.to_owned(), reason });
+        return Err(ClientError::BadAddress {
+            address: list.to_owned(),
+            reason,
+        });
     }
     Ok(parsed)
 }
@@ -58,14 +63,16 @@ fn parse_address(entry: &str, security: ClientSecurity) -> Result<String, String
         return match port.strip_prefix(':') {
             Some(port) => Ok(format!("[{host}]:{}", parse_port(port)?)),
             None if port.is_empty() => Ok(format!("[{host}]:{DEFAULT_PORT}")),
-            None => Err(format!("'{port}' is not a port; write [{host}]:{DEFAULT_PORT}")),
+            None => Err(format!(
+                "'{port}' is not a port; write [{host}]:{DEFAULT_PORT}"
+            )),
         };
     }
 
     match address.matches(':').count() {
-        0 if address.parse::<u16>().is_ok() => {
-            Err(format!("that is a port without a host; write 127.0.0.1:{address}"))
-        }
+        0 if address.parse::<u16>().is_ok() => Err(format!(
+            "that is a port without a host; write 127.0.0.1:{address}"
+        )),
         0 if address.is_empty() => Err("the host is missing".to_owned()),
         0 => Ok(format!("{address}:{DEFAULT_PORT}")),
         1 => match address.split_once(':') {
@@ -77,7 +84,9 @@ fn parse_address(entry: &str, security: ClientSecurity) -> Result<String, String
         _ => {
             check_ipv6(address)?;
             if let Some((host, port)) = address.rsplit_once(':')
-                && port.parse::<u16>().is_ok_and(|port| port >= FIRST_UNPRIVILEGED_PORT)
+                && port
+                    .parse::<u16>()
+                    .is_ok_and(|port| port >= FIRST_UNPRIVILEGED_PORT)
                 && check_ipv6(host).is_ok()
             {
                 return Err(format!(
@@ -111,7 +120,9 @@ fn check_listener_name(name: &str, security: ClientSecurity) -> Result<(), Strin
 
 /// Fails unless `host` is an IPv6 address. A zone such as `%eth0` is allowed.
 fn check_ipv6(host: &str) -> Result<(), String> {
-    let address = host.split_once('%').map_or(host, |(address, _zone)| address);
+    let address = host
+        .split_once('%')
+        .map_or(host, |(address, _zone)| address);
     match address.parse::<Ipv6Addr>() {
         Ok(_) => Ok(()),
         Err(_) => Err(format!("'{host}' is neither a name nor an IPv6 address")),
@@ -121,7 +132,10 @@ fn check_ipv6(host: &str) -> Result<(), String> {
 fn parse_port(port: &str) -> Result<u16, String> {
     match port.parse::<u16>() {
         Ok(port) if port > 0 => Ok(port),
-        _ => Err(format!("'{port}' is not a port; ports go from 1 to {}", u16::MAX)),
+        _ => Err(format!(
+            "'{port}' is not a port; ports go from 1 to {}",
+            u16::MAX
+        )),
     }
 }
 

@@ -104,8 +104,16 @@ impl Cluster {
         };
         let bootstrap = bootstrap::parse(bootstrap, security)?;
         let cache = Mutex::default();
-        let inner = Arc::new(Inner { env: env.clone(), options, bootstrap, cache });
-        let cluster = Cluster { inner, connections: Arc::default() };
+        let inner = Arc::new(Inner {
+            env: env.clone(),
+            options,
+            bootstrap,
+            cache,
+        });
+        let cluster = Cluster {
+            inner,
+            connections: Arc::default(),
+        };
         cluster.refresh_brokers().await?;
         Ok(cluster)
     }
@@ -117,7 +125,10 @@ impl Cluster {
     /// Producers and consumers therefore have their own connections.
     #[must_use]
     pub fn with_separate_connections(&self) -> Self {
-        Cluster { inner: self.inner.clone(), connections: Arc::default() }
+        Cluster {
+            inner: self.inner.clone(),
+            connections: Arc::default(),
+        }
     }
 
     /// Clock, network and randomness of this client.
@@ -140,15 +151,22 @@ impl Cluster {
 
     /// Reads the cluster's brokers again.
     pub async fn refresh_brokers(&self) -> Result<(), ClientError> {
-        self.request_metadata(Some(&[]), AutoCreate::No).await.map(drop)
+        self.request_metadata(Some(&[]), AutoCreate::No)
+            .await
+            .map(drop)
     }
 
     /// Returns a connection to the first broker or bootstrap server that can be reached. It starts with the one that was used last, so that the client sees its own changes.
     pub async fn connect_to_any(&self) -> Result<Connection, ClientError> {
         let addresses = {
             let mut cache = self.inner.cache.lock();
-            let mut addresses =
-                Vec::from_iter(cache.info.brokers.iter().map(crate::metadata::Broker::address));
+            let mut addresses = Vec::from_iter(
+                cache
+                    .info
+                    .brokers
+                    .iter()
+                    .map(crate::metadata::Broker::address),
+            );
             // Add the bootstrap servers, because a broker that is cut off from its cluster may list only itself.
             for address in &self.inner.bootstrap {
                 if !addresses.contains(address) {
@@ -228,7 +246,12 @@ impl Cluster {
     /// Returns the connection to `address`, and opens a new one if there is none or it was lost. A lost connection also
     /// invalidates the cached topics.
     async fn connect_to_address(&self, address: &str) -> Result<Connection, ClientError> {
-        let slot = self.connections.lock().entry(address.to_owned()).or_default().clone();
+        let slot = self
+            .connections
+            .lock()
+            .entry(address.to_owned())
+            .or_default()
+            .clone();
         let mut slot = slot.lock().await;
         if let Some(connection) = slot.as_ref().filter(|connection| !connection.is_lost()) {
             return Ok(connection.clone());
@@ -300,7 +323,11 @@ impl Cluster {
 
     /// Removes a coordinator from the cache because another node may have taken over.
     pub fn invalidate_coordinator(&self, kind: CoordinatorKind, key: &str) {
-        self.inner.cache.lock().coordinators.remove(&(kind, key.to_owned()));
+        self.inner
+            .cache
+            .lock()
+            .coordinators
+            .remove(&(kind, key.to_owned()));
         self.suspect_stale_metadata();
     }
 
@@ -362,8 +389,10 @@ impl Cluster {
         auto_create: AutoCreate,
     ) -> Result<Arc<Topic>, ClientError> {
         let response = self.request_metadata(Some(&[name]), auto_create).await?;
-        let Some(response_topic) =
-            response.topics.iter().find(|topic| topic.name.as_deref() == Some(name))
+        let Some(response_topic) = response
+            .topics
+            .iter()
+            .find(|topic| topic.name.as_deref() == Some(name))
         else {
             return Err(ClientError::MissingInResponse {
                 api: "Metadata",
@@ -371,13 +400,16 @@ impl Cluster {
             });
         };
         match Topic::from_wire(response_topic) {
-            Ok(topic) if topic.partitions.is_empty() => {
-                Err(ClientError::broker("Metadata", name, ErrorCode::LeaderNotAvailable, None))
-            }
+            Ok(topic) if topic.partitions.is_empty() => Err(ClientError::broker(
+                "Metadata",
+                name,
+                ErrorCode::LeaderNotAvailable,
+                None,
+            )),
             Ok(topic) => Ok(self.cache_topic(topic)),
-            Err(ErrorCode::UnknownTopicOrPartition) => {
-                Err(ClientError::UnknownTopic { topic: name.to_owned() })
-            }
+            Err(ErrorCode::UnknownTopicOrPartition) => Err(ClientError::UnknownTopic {
+                topic: name.to_owned(),
+            }),
             Err(code) => Err(ClientError::broker("Metadata", name, code, None)),
         }
     }
@@ -385,8 +417,15 @@ impl Cluster {
     fn cache_topic(&self, topic: Topic) -> Arc<Topic> {
         let topic = Arc::new(topic);
         let fetched_at = self.inner.env.clock.monotonic();
-        let cached = CachedTopic { topic: topic.clone(), fetched_at };
-        self.inner.cache.lock().topics.insert(topic.name.clone(), cached);
+        let cached = CachedTopic {
+            topic: topic.clone(),
+            fetched_at,
+        };
+        self.inner
+            .cache
+            .lock()
+            .topics
+            .insert(topic.name.clone(), cached);
         topic
     }
 
@@ -408,7 +447,8 @@ impl Cluster {
         };
         let response = self.connect_to_any().await?.send(&request).await?;
         let code = ErrorCode::from_wire(response.error_code);
-        code.ok().map_err(|code| ClientError::broker("Metadata", "the cluster", code, None))?;
+        code.ok()
+            .map_err(|code| ClientError::broker("Metadata", "the cluster", code, None))?;
 
         let info = ClusterInfo::from_wire(&response);
         if !info.brokers.is_empty() {
@@ -427,10 +467,18 @@ impl Cluster {
         let Some(partition) = topic.partition(partition_index).cloned() else {
             let count = topic.partitions.len();
             let topic = topic.name.to_string();
-            return Err(ClientError::UnknownPartition { topic, partition: partition_index, count });
+            return Err(ClientError::UnknownPartition {
+                topic,
+                partition: partition_index,
+                count,
+            });
         };
         match partition.leader {
-            Some(node) => Ok(Leader { node, topic, partition }),
+            Some(node) => Ok(Leader {
+                node,
+                topic,
+                partition,
+            }),
             None => {
                 self.invalidate_topic(&topic.name);
                 Err(ClientError::NoLeader {
@@ -450,8 +498,13 @@ impl Cluster {
     ) -> Result<Connection, ClientError> {
         let mut backoff = self.backoff();
         loop {
-            let cached_node =
-                self.inner.cache.lock().coordinators.get(&(kind, key.to_owned())).copied();
+            let cached_node = self
+                .inner
+                .cache
+                .lock()
+                .coordinators
+                .get(&(kind, key.to_owned()))
+                .copied();
             let result = match cached_node {
                 Some(node) => self.connect_to_node(node).await,
                 None => self.find_coordinator(kind, key).await,
@@ -495,16 +548,28 @@ impl Cluster {
                     subject: key.to_owned(),
                 });
             };
-            (coordinator.error_code, coordinator.error_message, coordinator.node_id)
+            (
+                coordinator.error_code,
+                coordinator.error_message,
+                coordinator.node_id,
+            )
         } else {
-            (response.error_code, response.error_message, response.node_id)
+            (
+                response.error_code,
+                response.error_message,
+                response.node_id,
+            )
         };
 
         ErrorCode::from_wire(code).ok().map_err(|code| {
             let api = FindCoordinatorRequest::KEY.name();
             ClientError::broker(api, key, code, message.as_deref())
         })?;
-        self.inner.cache.lock().coordinators.insert((kind, key.to_owned()), node);
+        self.inner
+            .cache
+            .lock()
+            .coordinators
+            .insert((kind, key.to_owned()), node);
 
         match self.connect_to_node(node).await {
             // The broker may have joined after the last metadata response.
@@ -524,7 +589,12 @@ impl Cluster {
     /// A backoff for retries that end after `timeout`.
     pub(crate) fn backoff_with_timeout(&self, timeout: Duration) -> Backoff<'_> {
         let options = &self.inner.options;
-        Backoff::new(&self.inner.env, options.backoff_min, options.backoff_max, timeout)
+        Backoff::new(
+            &self.inner.env,
+            options.backoff_min,
+            options.backoff_max,
+            timeout,
+        )
     }
 }
 

@@ -58,20 +58,26 @@ impl Connection {
             Ok((link, versions))
         };
         let (link, versions) =
-            env::clock::timeout(timeout, attempt).await.unwrap_or_else(|| {
-                Err(ClientError::Connect {
-                    address: address.to_owned(),
-                    kind: std::io::ErrorKind::TimedOut,
-                    reason: format!("no answer within {} ms", timeout.as_millis()),
-                })
-            })?;
+            env::clock::timeout(timeout, attempt)
+                .await
+                .unwrap_or_else(|| {
+                    Err(ClientError::Connect {
+                        address: address.to_owned(),
+                        kind: std::io::ErrorKind::TimedOut,
+                        reason: format!("no answer within {} ms", timeout.as_millis()),
+                    })
+                })?;
 
         // Authentication is outside of the connect timeout, because a broker delays its response to a wrong password.
         let credential = match &options.login {
             Some(login) => Box::pin(login.authenticate(env, &link, &versions)).await?,
             None => None,
         };
-        Ok(Connection(Arc::new(Inner { link, versions, credential })))
+        Ok(Connection(Arc::new(Inner {
+            link,
+            versions,
+            credential,
+        })))
     }
 
     /// The user's credential, after authentication with SCRAM.
@@ -100,18 +106,20 @@ impl Connection {
 
     /// The highest version of a request that both sides speak.
     pub fn version<R: Request>(&self) -> Result<i16, ClientError> {
-        self.0.versions.highest_common(R::KEY, &R::VERSIONS).map_err(|broker_versions| {
-            ClientError::UnsupportedApi {
+        self.0
+            .versions
+            .highest_common(R::KEY, &R::VERSIONS)
+            .map_err(|broker_versions| ClientError::UnsupportedApi {
                 address: self.address().to_owned(),
                 api: R::KEY.name(),
                 broker_versions,
-            }
-        })
+            })
     }
 
     /// Sends a request in the highest version that both sides speak, and waits for the response.
     pub async fn send<R: Request>(&self, request: &R) -> Result<R::Response, ClientError> {
-        self.send_with_timeout(request, self.0.link.request_timeout).await
+        self.send_with_timeout(request, self.0.link.request_timeout)
+            .await
     }
 
     /// Like [`Connection::send`], with a longer deadline for requests that wait on the server.
@@ -120,7 +128,8 @@ impl Connection {
         request: &R,
         timeout: Duration,
     ) -> Result<R::Response, ClientError> {
-        self.send_version(request, self.version::<R>()?, timeout).await
+        self.send_version(request, self.version::<R>()?, timeout)
+            .await
     }
 
     /// Sends a request in `version`, which the node is known to support.
@@ -138,7 +147,13 @@ impl Connection {
     pub async fn send_without_response<R: Request>(&self, request: &R) -> Result<(), ClientError> {
         let version = self.version::<R>()?;
         let (_, frame) = self.0.link.encode(request, version)?;
-        self.0.link.enqueue(OutgoingRequest { frame, waiter: None }).await
+        self.0
+            .link
+            .enqueue(OutgoingRequest {
+                frame,
+                waiter: None,
+            })
+            .await
     }
 }
 

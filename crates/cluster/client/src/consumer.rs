@@ -54,7 +54,12 @@ impl Consumer {
     pub fn new(cluster: &Cluster, options: ConsumerOptions) -> Self {
         // A fetch waits at the broker, so it must not block a connection that others use.
         let cluster = cluster.with_separate_connections();
-        Consumer { cluster, options, partitions: BTreeMap::new(), poll_count: 0 }
+        Consumer {
+            cluster,
+            options,
+            partitions: BTreeMap::new(),
+            poll_count: 0,
+        }
     }
 
     /// Replaces the assignment: reads these partitions from now on, each from the offset that its spec resolves to.
@@ -77,8 +82,10 @@ impl Consumer {
 
         for listed in start_offsets.into_iter().chain(end_offsets) {
             if let Some(position) = listed.offset {
-                self.partitions
-                    .insert(listed.topic_partition, PartitionState::starting_at(position));
+                self.partitions.insert(
+                    listed.topic_partition,
+                    PartitionState::starting_at(position),
+                );
             }
         }
         Ok(())
@@ -138,10 +145,15 @@ impl Consumer {
     /// The partitions in which an open transaction blocks this `read_committed` consumer before the high watermark, each with its position. `None` while any partition has more to read.
     #[must_use]
     pub fn blocked_by_transactions(&self) -> Option<Vec<(&TopicPartition, Offset)>> {
-        let lagging = self.partitions.iter().filter(|(_, state)| state.lag() != Some(0));
+        let lagging = self
+            .partitions
+            .iter()
+            .filter(|(_, state)| state.lag() != Some(0));
         let is_blocked = |state: &PartitionState| {
             self.options.isolation == offsets::Isolation::ReadCommitted
-                && state.last_stable_offset.is_some_and(|end| end <= state.position)
+                && state
+                    .last_stable_offset
+                    .is_some_and(|end| end <= state.position)
         };
         lagging
             .map(|(topic_partition, state)| {
@@ -221,19 +233,25 @@ impl Consumer {
     /// Builds one fetch request for each leader of the partitions that are not paused, by node id. Moves a position back if a new leader's log was truncated below it.
     async fn plan_fetches(&mut self) -> Result<BTreeMap<i32, NodeFetch>, ClientError> {
         let mut by_node: BTreeMap<i32, NodeFetch> = BTreeMap::new();
-        let mut active: Vec<_> =
-            self.partitions.iter_mut().filter(|(_, state)| !state.paused).collect();
+        let mut active: Vec<_> = self
+            .partitions
+            .iter_mut()
+            .filter(|(_, state)| !state.paused)
+            .collect();
         // Start with another partition in each poll, so that the size limit of a response starves none.
         let first = self.poll_count.checked_rem(active.len()).unwrap_or(0);
         active.rotate_left(first);
 
         for (topic_partition, state) in active {
-            let leader =
-                self.cluster.leader(&topic_partition.topic, topic_partition.partition).await?;
+            let leader = self
+                .cluster
+                .leader(&topic_partition.topic, topic_partition.partition)
+                .await?;
             let epoch = leader.partition.leader_epoch.unwrap_or(LeaderEpoch::NONE);
             // The leader has changed: check for truncation (KIP-320). With `OffsetReset::Fail`, the position is never moved.
-            if let Some(checked_epoch) =
-                state.validated_epoch.filter(|validated_epoch| *validated_epoch < epoch)
+            if let Some(checked_epoch) = state
+                .validated_epoch
+                .filter(|validated_epoch| *validated_epoch < epoch)
                 && self.options.reset != OffsetReset::Fail
             {
                 let request = self.cluster.end_offset_for_epoch(
@@ -252,8 +270,9 @@ impl Consumer {
             }
 
             // The position now holds in the current epoch. One that was never validated stays so until a fetch succeeds.
-            state.validated_epoch =
-                state.validated_epoch.map(|validated_epoch| validated_epoch.max(epoch));
+            state.validated_epoch = state
+                .validated_epoch
+                .map(|validated_epoch| validated_epoch.max(epoch));
             let partition = FetchPartition {
                 partition: topic_partition.partition,
                 current_leader_epoch: epoch.0,
@@ -262,8 +281,14 @@ impl Consumer {
                 ..FetchPartition::default()
             };
 
-            let node_fetch = by_node.entry(leader.node).or_insert(NodeFetch { topics: Vec::new() });
-            match node_fetch.topics.iter_mut().find(|(topic, _)| topic.name == leader.topic.name) {
+            let node_fetch = by_node
+                .entry(leader.node)
+                .or_insert(NodeFetch { topics: Vec::new() });
+            match node_fetch
+                .topics
+                .iter_mut()
+                .find(|(topic, _)| topic.name == leader.topic.name)
+            {
                 Some((_, partitions)) => partitions.push(partition),
                 None => node_fetch.topics.push((leader.topic, vec![partition])),
             }
@@ -291,10 +316,14 @@ impl Consumer {
                     || (!topic_response.topic_id.is_nil()
                         && Some(topic_response.topic_id) == topic.id)
             });
-            let Some((topic, requested_partitions)) = requested else { continue };
+            let Some((topic, requested_partitions)) = requested else {
+                continue;
+            };
             for data in &topic_response.partitions {
                 let topic_partition = TopicPartition::new(topic.name.clone(), data.partition_index);
-                let Some(state) = self.partitions.get_mut(&topic_partition) else { continue };
+                let Some(state) = self.partitions.get_mut(&topic_partition) else {
+                    continue;
+                };
                 // The cached epoch counts only once its leader has confirmed it.
                 if data.error_code == 0 {
                     let fetch_partition = requested_partitions
@@ -331,8 +360,10 @@ impl Consumer {
             OffsetReset::Latest => OffsetSpec::Latest,
             OffsetReset::Earliest | OffsetReset::Fail => OffsetSpec::Earliest,
         };
-        let lookups: Vec<_> =
-            topic_partitions.into_iter().map(|topic_partition| (topic_partition, spec)).collect();
+        let lookups: Vec<_> = topic_partitions
+            .into_iter()
+            .map(|topic_partition| (topic_partition, spec))
+            .collect();
         let isolation = self.options.isolation;
 
         for listed in offsets::list_offsets(&self.cluster, isolation, &lookups).await? {
@@ -362,7 +393,11 @@ fn process_partition_data(
     state.high_watermark = valid_offset(data.high_watermark).or(state.high_watermark);
     state.last_stable_offset = valid_offset(data.last_stable_offset);
     state.log_start = valid_offset(data.log_start_offset).or(state.log_start);
-    let bytes = data.records.as_ref().and_then(wire::Records::to_bytes).unwrap_or_default();
+    let bytes = data
+        .records
+        .as_ref()
+        .and_then(wire::Records::to_bytes)
+        .unwrap_or_default();
     let aborted = data.aborted_transactions.as_deref().unwrap_or_default();
     decode::decode_batches(options, topic_partition, state, &bytes, aborted, records)
 }
@@ -378,7 +413,11 @@ async fn fetch(
     let connection = cluster.connect_to_node(node).await?;
     let max_version = connection.version::<FetchRequest>()?;
     let by_id = request.topics.iter().all(|(topic, _)| topic.id.is_some());
-    let version = if by_id { max_version } else { max_version.min(FETCH_TOPIC_NAMES_MAX_VERSION) };
+    let version = if by_id {
+        max_version
+    } else {
+        max_version.min(FETCH_TOPIC_NAMES_MAX_VERSION)
+    };
     let topics = request.topics.iter().map(|(topic, partitions)| FetchTopic {
         topic: (&*topic.name).into(),
         topic_id: topic.id.unwrap_or_default(),
@@ -393,7 +432,9 @@ async fn fetch(
         ..FetchRequest::default()
     };
     let timeout = max_wait.saturating_add(cluster.options().request_timeout);
-    connection.send_version(&wire_request, version, timeout).await
+    connection
+        .send_version(&wire_request, version, timeout)
+        .await
 }
 
 #[cfg(test)]

@@ -212,7 +212,12 @@ impl ClientError {
         message: Option<&str>,
     ) -> Self {
         let message = message.filter(|text| !text.is_empty()).map(str::to_owned);
-        ClientError::Broker { api, subject: subject.into(), code, message }
+        ClientError::Broker {
+            api,
+            subject: subject.into(),
+            code,
+            message,
+        }
     }
 
     /// Whether the same operation may succeed later or on another node.
@@ -266,5 +271,8 @@ fn range_text(broker_versions: Option<(i16, i16)>) -> String {
 
 fn broker_text(api: &str, subject: &str, code: ErrorCode, message: Option<&str>) -> String {
     let reason = message.unwrap_or(code.message());
-    format!("{api} for {subject} was refused: {reason} ({})", code.name())
+    format!(
+        "{api} for {subject} was refused: {reason} ({})",
+        code.name()
+    )
 }

@@ -96,7 +96,9 @@ impl GroupConsumer {
 
         self.membership.commit(&offsets).await?;
         self.committed.extend(
-            offsets.into_iter().map(|(topic_partition, state)| (topic_partition, state.position)),
+            offsets
+                .into_iter()
+                .map(|(topic_partition, state)| (topic_partition, state.position)),
         );
         Ok(())
     }
@@ -121,7 +123,9 @@ impl GroupConsumer {
     /// Like [`Consumer::blocked_by_transactions`], but `None` while this consumer is not a member of its group.
     #[must_use]
     pub fn blocked_by_transactions(&self) -> Option<Vec<(&TopicPartition, Offset)>> {
-        self.consumer.blocked_by_transactions().filter(|_| self.membership.is_member())
+        self.consumer
+            .blocked_by_transactions()
+            .filter(|_| self.membership.is_member())
     }
 
     /// The member id, once the member has joined.

@@ -25,7 +25,10 @@ impl TopicPartition {
     /// Partition `partition` of `topic`.
     #[must_use]
     pub fn new(topic: impl Into<Arc<str>>, partition: i32) -> Self {
-        TopicPartition { topic: topic.into(), partition }
+        TopicPartition {
+            topic: topic.into(),
+            partition,
+        }
     }
 }
 
@@ -106,7 +109,9 @@ impl Topic {
     #[must_use]
     pub fn partition(&self, id: i32) -> Option<&Partition> {
         // Numbers start at 0 and have no gaps.
-        self.partitions.get(usize::try_from(id).ok()?).filter(|partition| partition.id == id)
+        self.partitions
+            .get(usize::try_from(id).ok()?)
+            .filter(|partition| partition.id == id)
     }
 
     /// Converts a topic of a Metadata response, with its partitions sorted by index. Fails with the topic's error code.

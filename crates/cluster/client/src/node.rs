@@ -87,9 +87,13 @@ impl Connection {
         message: Vec<u8>,
         timeout: Duration,
     ) -> Result<Bytes, ClientError> {
-        let request =
-            EnvelopeRequest { request_data: message.into(), ..EnvelopeRequest::default() };
-        let response = self.send_version(&request, ENVELOPE_VERSION, timeout).await?;
+        let request = EnvelopeRequest {
+            request_data: message.into(),
+            ..EnvelopeRequest::default()
+        };
+        let response = self
+            .send_version(&request, ENVELOPE_VERSION, timeout)
+            .await?;
         ErrorCode::from_wire(response.error_code)
             .ok()
             .map_err(|code| ClientError::broker("Envelope", self.address(), code, None))?;
@@ -109,8 +113,11 @@ pub async fn open_node_stream(
         address: address.to_owned(),
         reason: error.to_string(),
     };
-    let code = exchange_envelope(&mut stream, client_id, message).await.map_err(connection_lost)?;
-    code.ok().map_err(|code| ClientError::broker("Envelope", address, code, None))?;
+    let code = exchange_envelope(&mut stream, client_id, message)
+        .await
+        .map_err(connection_lost)?;
+    code.ok()
+        .map_err(|code| ClientError::broker("Envelope", address, code, None))?;
     Ok(stream)
 }
 
@@ -120,11 +127,16 @@ async fn exchange_envelope(
     client_id: &str,
     message: Vec<u8>,
 ) -> io::Result<ErrorCode> {
-    let request = EnvelopeRequest { request_data: message.into(), ..EnvelopeRequest::default() };
+    let request = EnvelopeRequest {
+        request_data: message.into(),
+        ..EnvelopeRequest::default()
+    };
     // This is the connection's only request, so its correlation id is 0.
     let encoded = frame::encode_request(ENVELOPE_VERSION, 0, Some(client_id), &request)
         .map_err(io::Error::other)?;
-    stream.write_all(&encoded.to_bytes().unwrap_or_default()).await?;
+    stream
+        .write_all(&encoded.to_bytes().unwrap_or_default())
+        .await?;
     stream.flush().await?;
 
     // The response has no payload, so a length above 255 is an error.

@@ -27,19 +27,36 @@ impl Cluster {
         epoch: LeaderEpoch,
     ) -> Result<Option<Offset>, ClientError> {
         // An epoch of -1 skips the check of the current leader epoch. The replica id -1 below stands for a consumer.
-        let request_partition =
-            OffsetForLeaderPartition { partition, current_leader_epoch: -1, leader_epoch: epoch.0 };
-        let topics =
-            vec![OffsetForLeaderTopic { topic: topic.into(), partitions: vec![request_partition] }];
-        let connection = self.connect_to_node(self.leader(topic, partition).await?.node).await?;
-        let response =
-            connection.send(&OffsetForLeaderEpochRequest { replica_id: -1, topics }).await?;
-        let result = response.topics.iter().flat_map(|topic| &topic.partitions).next();
+        let request_partition = OffsetForLeaderPartition {
+            partition,
+            current_leader_epoch: -1,
+            leader_epoch: epoch.0,
+        };
+        let topics = vec![OffsetForLeaderTopic {
+            topic: topic.into(),
+            partitions: vec![request_partition],
+        }];
+        let connection = self
+            .connect_to_node(self.leader(topic, partition).await?.node)
+            .await?;
+        let response = connection
+            .send(&OffsetForLeaderEpochRequest {
+                replica_id: -1,
+                topics,
+            })
+            .await?;
+        let result = response
+            .topics
+            .iter()
+            .flat_map(|topic| &topic.partitions)
+            .next();
         let result = result
             .filter(|epoch_end| ErrorCode::from_wire(epoch_end.error_code) == ErrorCode::None);
         // Every partition error becomes the retriable `NoLeader`.
-        let result =
-            result.ok_or_else(|| ClientError::NoLeader { topic: topic.to_owned(), partition })?;
+        let result = result.ok_or_else(|| ClientError::NoLeader {
+            topic: topic.to_owned(),
+            partition,
+        })?;
         Ok(Some(Offset(result.end_offset)).filter(|offset| offset.0 >= 0))
     }
 }
@@ -178,7 +195,10 @@ async fn fill_empty_slots(
     let mut by_node: BTreeMap<i32, Vec<usize>> = BTreeMap::new();
     for (index, ((topic_partition, _), slot)) in lookups.iter().zip(slots.iter_mut()).enumerate() {
         if slot.is_none() {
-            match cluster.leader(&topic_partition.topic, topic_partition.partition).await {
+            match cluster
+                .leader(&topic_partition.topic, topic_partition.partition)
+                .await
+            {
                 Ok(leader) => by_node.entry(leader.node).or_default().push(index),
                 Err(error) => *slot = Some(Err(error)),
             }
@@ -188,7 +208,10 @@ async fn fill_empty_slots(
         // A broker rejects a request that names a partition twice.
         let mut node_lookups: Vec<(usize, &(TopicPartition, OffsetSpec))> = Vec::new();
         for (index, lookup) in indexes.iter().filter_map(|&i| Some((i, lookups.get(i)?))) {
-            if node_lookups.iter().all(|(_, (topic_partition, _))| *topic_partition != lookup.0) {
+            if node_lookups
+                .iter()
+                .all(|(_, (topic_partition, _))| *topic_partition != lookup.0)
+            {
                 node_lookups.push((index, lookup));
             }
         }
@@ -256,7 +279,10 @@ async fn list_offsets_on_node(
             Some(partition_response) => parse_listed_offset(partition_response, topic_partition),
             None => {
                 let api = ListOffsetsRequest::KEY.name();
-                Err(ClientError::MissingInResponse { api, subject: topic_partition.to_string() })
+                Err(ClientError::MissingInResponse {
+                    api,
+                    subject: topic_partition.to_string(),
+                })
             }
         }
     };
@@ -268,9 +294,16 @@ fn parse_listed_offset(
     response: &ListOffsetsPartitionResponse,
     topic_partition: &TopicPartition,
 ) -> Result<ListedOffset, ClientError> {
-    ErrorCode::from_wire(response.error_code).ok().map_err(|code| {
-        ClientError::broker(ListOffsetsRequest::KEY.name(), topic_partition.to_string(), code, None)
-    })?;
+    ErrorCode::from_wire(response.error_code)
+        .ok()
+        .map_err(|code| {
+            ClientError::broker(
+                ListOffsetsRequest::KEY.name(),
+                topic_partition.to_string(),
+                code,
+                None,
+            )
+        })?;
     Ok(ListedOffset {
         topic_partition: topic_partition.clone(),
         offset: Some(Offset(response.offset)).filter(|offset| offset.0 >= 0),

@@ -68,7 +68,10 @@ impl ClientOptions {
     /// The defaults with another client id.
     #[must_use]
     pub fn named(client_id: impl Into<String>) -> Self {
-        ClientOptions { client_id: client_id.into(), ..ClientOptions::default() }
+        ClientOptions {
+            client_id: client_id.into(),
+            ..ClientOptions::default()
+        }
     }
 }
 

@@ -71,7 +71,9 @@ impl Producer {
             return Err(too_large());
         }
         // A record that is larger than the whole buffer would wait for ever.
-        let permits = u32::try_from(bytes).ok().filter(|bytes| *bytes <= options.buffer_bytes);
+        let permits = u32::try_from(bytes)
+            .ok()
+            .filter(|bytes| *bytes <= options.buffer_bytes);
         let permits = permits.ok_or_else(too_large)?;
 
         let cluster = self.sender.cluster();
@@ -84,10 +86,16 @@ impl Producer {
         let partition = match record.partition {
             Some(partition) if topic.partition(partition).is_none() => {
                 let topic = topic.name.to_string();
-                return Err(ClientError::UnknownPartition { topic, partition, count });
+                return Err(ClientError::UnknownPartition {
+                    topic,
+                    partition,
+                    count,
+                });
             }
             Some(partition) => partition,
-            None => self.partitioner.choose(&record, count, bytes, options, cluster.env()),
+            None => self
+                .partitioner
+                .choose(&record, count, bytes, options, cluster.env()),
         };
 
         let reservation = self.buffer_memory.clone().acquire_many_owned(permits).await;
@@ -99,10 +107,16 @@ impl Producer {
 
     /// Sends buffered batches without lingering, and waits for the last batch of each partition. Returns the first error among those.
     pub async fn flush(&self) -> Result<(), ClientError> {
-        let accumulators: Vec<_> =
-            self.workers.lock().values().map(|worker| worker.accumulator.clone()).collect();
-        let receivers: Vec<_> =
-            accumulators.iter().filter_map(|accumulator| accumulator.flush()).collect();
+        let accumulators: Vec<_> = self
+            .workers
+            .lock()
+            .values()
+            .map(|worker| worker.accumulator.clone())
+            .collect();
+        let receivers: Vec<_> = accumulators
+            .iter()
+            .filter_map(|accumulator| accumulator.flush())
+            .collect();
         let mut result = Ok(());
         for mut receiver in receivers {
             let outcome = wait_for_outcome(&mut receiver).await;
@@ -118,7 +132,10 @@ impl Producer {
 
     /// Returns the accumulator that batches a partition's records. Creates it and starts its sending task on first use.
     fn accumulator_for(&self, topic: &Arc<str>, partition: i32) -> Arc<Accumulator> {
-        let topic_partition = TopicPartition { topic: topic.clone(), partition };
+        let topic_partition = TopicPartition {
+            topic: topic.clone(),
+            partition,
+        };
         let mut workers = self.workers.lock();
         if let Some(worker) = workers.get(&topic_partition) {
             return worker.accumulator.clone();
@@ -132,7 +149,13 @@ impl Producer {
         };
         let accumulator = Arc::new(Accumulator::new(topic_partition.clone(), batch_options));
         let task = env::spawn(self.sender.clone().run(accumulator.clone())).abort_handle();
-        workers.insert(topic_partition, PartitionWorker { accumulator: accumulator.clone(), task });
+        workers.insert(
+            topic_partition,
+            PartitionWorker {
+                accumulator: accumulator.clone(),
+                task,
+            },
+        );
         accumulator
     }
 }

@@ -92,10 +92,18 @@ impl FakeBroker {
     /// A broker whose newest version of each API is at most `version_cap`.
     pub(crate) async fn start_with_versions_to(version_cap: i16) -> Self {
         // A simulated network with real time, so that deadlines pass.
-        let env = Env { clock: Arc::new(SystemClock::new()), ..Sim::new(7).env() };
+        let env = Env {
+            clock: Arc::new(SystemClock::new()),
+            ..Sim::new(7).env()
+        };
         let mut listener = env.net.listen(([127, 0, 0, 1], 0).into()).await.unwrap();
         let address = listener.local_address().unwrap().to_string();
-        let broker = FakeBroker { env, address, state: Arc::default(), version_cap };
+        let broker = FakeBroker {
+            env,
+            address,
+            state: Arc::default(),
+            version_cap,
+        };
         let serving = broker.clone();
         tokio::spawn(async move { serving.accept(&mut listener).await });
         broker
@@ -105,7 +113,9 @@ impl FakeBroker {
         let mut state = self.state.lock();
         let id = Uuid::from_u128(u128::try_from(state.topics.len()).unwrap() + 100);
         let partitions = (0..partitions).map(|_| FakePartition::default()).collect();
-        state.topics.insert(name.to_owned(), FakeTopic { id, partitions });
+        state
+            .topics
+            .insert(name.to_owned(), FakeTopic { id, partitions });
     }
 
     /// Appends a batch as a leader does.
@@ -115,11 +125,21 @@ impl FakeBroker {
     }
 
     pub(crate) fn fail_next(&self, api: ApiKey, fault: InjectedFault) {
-        self.state.lock().faults.entry(api).or_default().push_back(fault);
+        self.state
+            .lock()
+            .faults
+            .entry(api)
+            .or_default()
+            .push_back(fault);
     }
 
     pub(crate) fn count(&self, api: ApiKey) -> usize {
-        self.state.lock().seen.iter().filter(|(seen, _)| *seen == api).count()
+        self.state
+            .lock()
+            .seen
+            .iter()
+            .filter(|(seen, _)| *seen == api)
+            .count()
     }
 
     async fn accept(&self, listener: &mut Listener) {
@@ -158,7 +178,10 @@ impl FakeBroker {
         let fault = {
             let mut state = self.state.lock();
             state.seen.push((header.api_key, header.api_version));
-            state.faults.get_mut(&header.api_key).and_then(VecDeque::pop_front)
+            state
+                .faults
+                .get_mut(&header.api_key)
+                .and_then(VecDeque::pop_front)
         };
         if fault == Some(InjectedFault::Ignore) {
             return Reply::Stuck;
@@ -188,16 +211,18 @@ impl FakeBroker {
         match header.api_key {
             ApiKey::ApiVersions => self.api_versions(header, body),
             ApiKey::Metadata => respond(header, body, |request| self.metadata(state, &request)),
-            ApiKey::InitProducerId => {
-                respond(header, body, |_: init_producer_id::InitProducerIdRequest| {
+            ApiKey::InitProducerId => respond(
+                header,
+                body,
+                |_: init_producer_id::InitProducerIdRequest| {
                     state.next_producer_id += 1;
                     init_producer_id::InitProducerIdResponse {
                         error_code: code,
                         producer_id: state.next_producer_id,
                         ..Default::default()
                     }
-                })
-            }
+                },
+            ),
             ApiKey::Produce => {
                 let mut has_response = true;
                 let response = respond(header, body, |r: produce::ProduceRequest| {
@@ -208,46 +233,66 @@ impl FakeBroker {
             }
             ApiKey::Fetch => respond(header, body, |r| handle_fetch(state, &r, code)),
             ApiKey::ListOffsets => respond(header, body, |r| handle_list_offsets(state, &r, code)),
-            ApiKey::FindCoordinator => {
-                respond(header, body, |r: find_coordinator::FindCoordinatorRequest| {
+            ApiKey::FindCoordinator => respond(
+                header,
+                body,
+                |r: find_coordinator::FindCoordinatorRequest| {
                     let coordinators = r.coordinator_keys.into_iter().map(|key| {
                         let error_code = code;
-                        find_coordinator::Coordinator { key, error_code, ..Default::default() }
+                        find_coordinator::Coordinator {
+                            key,
+                            error_code,
+                            ..Default::default()
+                        }
                     });
                     find_coordinator::FindCoordinatorResponse {
                         coordinators: coordinators.collect(),
                         ..Default::default()
                     }
-                })
-            }
+                },
+            ),
             ApiKey::JoinGroup => respond(header, body, |r| handle_join_group(state, r, code)),
             ApiKey::SyncGroup => respond(header, body, |r: sync_group::SyncGroupRequest| {
-                let member_assignment =
-                    r.assignments.into_iter().find(|a| a.member_id == r.member_id);
+                let member_assignment = r
+                    .assignments
+                    .into_iter()
+                    .find(|a| a.member_id == r.member_id);
                 let assignment = member_assignment
                     .map(|member_assignment| member_assignment.assignment)
                     .unwrap_or_default();
-                sync_group::SyncGroupResponse { error_code: code, assignment, ..Default::default() }
+                sync_group::SyncGroupResponse {
+                    error_code: code,
+                    assignment,
+                    ..Default::default()
+                }
             }),
             ApiKey::Heartbeat => respond(header, body, |_: heartbeat::HeartbeatRequest| {
-                heartbeat::HeartbeatResponse { error_code: code, ..Default::default() }
+                heartbeat::HeartbeatResponse {
+                    error_code: code,
+                    ..Default::default()
+                }
             }),
             ApiKey::LeaveGroup => respond(header, body, |_: leave_group::LeaveGroupRequest| {
-                leave_group::LeaveGroupResponse { error_code: code, ..Default::default() }
+                leave_group::LeaveGroupResponse {
+                    error_code: code,
+                    ..Default::default()
+                }
             }),
-            ApiKey::OffsetCommit => {
-                respond(header, body, |r| handle_offset_commit(state, &r, code, executes))
-            }
+            ApiKey::OffsetCommit => respond(header, body, |r| {
+                handle_offset_commit(state, &r, code, executes)
+            }),
             ApiKey::OffsetFetch => respond(header, body, |r| handle_offset_fetch(state, r)),
             ApiKey::CreateTopics => {
                 respond(header, body, |r: create_topics::CreateTopicsRequest| {
                     let topics =
-                        r.topics.into_iter().map(|topic| create_topics::CreatableTopicResult {
-                            name: topic.name,
-                            error_code: code,
-                            num_partitions: 3,
-                            ..Default::default()
-                        });
+                        r.topics
+                            .into_iter()
+                            .map(|topic| create_topics::CreatableTopicResult {
+                                name: topic.name,
+                                error_code: code,
+                                num_partitions: 3,
+                                ..Default::default()
+                            });
                     create_topics::CreateTopicsResponse {
                         topics: topics.collect(),
                         ..Default::default()
@@ -263,15 +308,25 @@ impl FakeBroker {
         let api = |key: &ApiKey| {
             let (min, max) = key.versions().into_inner();
             let max_version = max.min(self.version_cap).max(min);
-            api_versions::ApiVersion { api_key: key.number(), min_version: min, max_version }
+            api_versions::ApiVersion {
+                api_key: key.number(),
+                min_version: min,
+                max_version,
+            }
         };
         let mut response = api_versions::ApiVersionsResponse {
-            api_keys: ApiKey::ALL.iter().filter(|k| !k.versions().is_empty()).map(api).collect(),
+            api_keys: ApiKey::ALL
+                .iter()
+                .filter(|k| !k.versions().is_empty())
+                .map(api)
+                .collect(),
             ..Default::default()
         };
         if header.api_version > self.version_cap {
             response.error_code = ErrorCode::UnsupportedVersion.number();
-            return frame::encode_response(0, header.correlation_id, &response).unwrap().to_bytes();
+            return frame::encode_response(0, header.correlation_id, &response)
+                .unwrap()
+                .to_bytes();
         }
         respond(header, body, |_: api_versions::ApiVersionsRequest| response)
     }
@@ -285,7 +340,10 @@ impl FakeBroker {
         let (host, port) = self.address.rsplit_once(':').unwrap();
         let names: Vec<String> = match &request.topics {
             None => state.topics.keys().cloned().collect(),
-            Some(topics) => topics.iter().map(|t| t.name.as_ref().unwrap().to_string()).collect(),
+            Some(topics) => topics
+                .iter()
+                .map(|t| t.name.as_ref().unwrap().to_string())
+                .collect(),
         };
 
         let mut topics = Vec::new();
@@ -312,7 +370,10 @@ impl FakeBroker {
                     topic.error_code = ErrorCode::UnknownTopicOrPartition.number();
                     if request.allow_auto_topic_creation && state.auto_create {
                         let partitions = vec![FakePartition::default()];
-                        let created = FakeTopic { id: Uuid::from_u128(1), partitions };
+                        let created = FakeTopic {
+                            id: Uuid::from_u128(1),
+                            partitions,
+                        };
                         state.topics.insert(name, created);
                     }
                 }
@@ -342,8 +403,10 @@ impl FakePartition {
         batch.check_crc().unwrap();
         let base = self.end;
         // The stored batch gets its base offset and a leader epoch. This broker never changes leaders, so that is always 0.
-        self.log.extend_from_slice(&patched_prefix(&batch, base, LeaderEpoch::ZERO));
-        self.log.extend_from_slice(&batch.bytes[records::PREFIX_LEN..]);
+        self.log
+            .extend_from_slice(&patched_prefix(&batch, base, LeaderEpoch::ZERO));
+        self.log
+            .extend_from_slice(&batch.bytes[records::PREFIX_LEN..]);
         self.end = base.plus(i64::from(batch.header.last_offset_delta) + 1);
         base
     }
@@ -357,7 +420,9 @@ fn respond<R: Request>(
 ) -> Option<Bytes> {
     let request = R::decode_exact(body, header.api_version).unwrap();
     let response = handler(request);
-    frame::encode_response(header.api_version, header.correlation_id, &response).unwrap().to_bytes()
+    frame::encode_response(header.api_version, header.correlation_id, &response)
+        .unwrap()
+        .to_bytes()
 }
 
 /// The name of a topic that was identified by name or id.
@@ -425,7 +490,10 @@ fn handle_produce(
             partition_responses,
         });
     }
-    produce::ProduceResponse { responses, ..Default::default() }
+    produce::ProduceResponse {
+        responses,
+        ..Default::default()
+    }
 }
 
 /// Handles Fetch with the injected error `code`. As on a real broker, the size limit may cut the last batch short.
@@ -469,7 +537,10 @@ fn handle_fetch(state: &State, request: &fetch::FetchRequest, code: i16) -> fetc
             partitions: partitions.collect(),
         });
     }
-    fetch::FetchResponse { responses, ..Default::default() }
+    fetch::FetchResponse {
+        responses,
+        ..Default::default()
+    }
 }
 
 /// Handles ListOffsets with the injected error `code`. Panics if a partition is named twice.
@@ -487,7 +558,10 @@ fn handle_list_offsets(
             topic.partitions.iter().filter(same).count() == 1
         };
 
-        assert!(topic.partitions.iter().all(is_unique), "a partition is asked about twice");
+        assert!(
+            topic.partitions.iter().all(is_unique),
+            "a partition is asked about twice"
+        );
         let partitions = topic.partitions.iter().map(|requested| {
             let partition =
                 &fake_topic.partitions[usize::try_from(requested.partition_index).unwrap()];
@@ -507,9 +581,15 @@ fn handle_list_offsets(
             }
         });
         let partitions = partitions.collect();
-        list_offsets::ListOffsetsTopicResponse { name: topic.name.clone(), partitions }
+        list_offsets::ListOffsetsTopicResponse {
+            name: topic.name.clone(),
+            partitions,
+        }
     });
-    list_offsets::ListOffsetsResponse { topics: topics.collect(), ..Default::default() }
+    list_offsets::ListOffsetsResponse {
+        topics: topics.collect(),
+        ..Default::default()
+    }
 }
 
 /// Handles JoinGroup with the injected error `code`. Every member becomes the leader of a new generation, alone.
@@ -518,7 +598,10 @@ fn handle_join_group(
     request: join_group::JoinGroupRequest,
     code: i16,
 ) -> join_group::JoinGroupResponse {
-    let mut response = join_group::JoinGroupResponse { error_code: code, ..Default::default() };
+    let mut response = join_group::JoinGroupResponse {
+        error_code: code,
+        ..Default::default()
+    };
     if code != 0 {
         return response;
     }
@@ -568,7 +651,10 @@ fn handle_offset_commit(
             ..Default::default()
         });
     }
-    offset_commit::OffsetCommitResponse { topics, ..Default::default() }
+    offset_commit::OffsetCommitResponse {
+        topics,
+        ..Default::default()
+    }
 }
 
 fn handle_offset_fetch(
@@ -598,5 +684,8 @@ fn handle_offset_fetch(
             ..Default::default()
         }
     });
-    offset_fetch::OffsetFetchResponse { groups: groups.collect(), ..Default::default() }
+    offset_fetch::OffsetFetchResponse {
+        groups: groups.collect(),
+        ..Default::default()
+    }
 }

@@ -24,8 +24,13 @@ pub enum FrontEnd {
 }
 
 impl FrontEnd {
-    const ALL: [FrontEnd; 5] =
-        [FrontEnd::Http, FrontEnd::RocketMq, FrontEnd::Mqtt, FrontEnd::Amqp, FrontEnd::Nats];
+    const ALL: [FrontEnd; 5] = [
+        FrontEnd::Http,
+        FrontEnd::RocketMq,
+        FrontEnd::Mqtt,
+        FrontEnd::Amqp,
+        FrontEnd::Nats,
+    ];
 
     /// The name of the setting that lets this protocol accept weaker authentication than the Kafka listeners, if there is one.
     #[must_use]
@@ -64,15 +69,24 @@ impl AuthRequirements {
         listeners: &[ListenerSecurity],
         addresses: &[Listener],
     ) -> AuthRequirements {
-        let inter_broker_name = reader.text("inter.broker.listener.name").unwrap_or_default();
+        let inter_broker_name = reader
+            .text("inter.broker.listener.name")
+            .unwrap_or_default();
         // Ranks a listener by how many clients reach it. One on loopback or between brokers counts only if there is no other.
         let exposure = |listener: &ListenerSecurity| {
             let is_local = addresses
                 .iter()
                 .any(|address| address.name == listener.name && address.is_loopback());
-            (!is_local, !listener.name.eq_ignore_ascii_case(&inter_broker_name))
+            (
+                !is_local,
+                !listener.name.eq_ignore_ascii_case(&inter_broker_name),
+            )
         };
-        let authenticating = || listeners.iter().filter(|listener| listener.has_authentication());
+        let authenticating = || {
+            listeners
+                .iter()
+                .filter(|listener| listener.has_authentication())
+        };
         let max_exposure = authenticating().map(exposure).max();
         let most_exposed =
             || authenticating().filter(|listener| Some(exposure(listener)) == max_exposure);
@@ -81,7 +95,11 @@ impl AuthRequirements {
             listener.client_auth == ClientAuth::Required || !listener.protocol.has_sasl()
         };
         let all_need_certificate = most_exposed().all(|listener| needs_certificate(&listener));
-        let mtls_listener = if all_need_certificate { most_exposed().next() } else { None };
+        let mtls_listener = if all_need_certificate {
+            most_exposed().next()
+        } else {
+            None
+        };
 
         // A client's credentials must satisfy one listener completely. What different listeners accept is not combined.
         let usable = || {
@@ -102,7 +120,9 @@ impl AuthRequirements {
             exempt: FrontEnd::ALL
                 .into_iter()
                 .filter(|front_end| {
-                    front_end.exemption_setting().is_some_and(|key| reader.boolean(key))
+                    front_end
+                        .exemption_setting()
+                        .is_some_and(|key| reader.boolean(key))
                 })
                 .collect(),
         }

@@ -193,7 +193,10 @@ impl StateTopic {
     /// Reads the settings of a coordinator's state topic, whose names begin with `prefix`. `min.isr` counts only if it was set.
     fn read(reader: SettingsReader<'_>, prefix: &str) -> StateTopic {
         let int = |name: &str| reader.int(&format!("{prefix}.{name}"));
-        let is_set = !reader.settings.explicit(&format!("{prefix}.min.isr")).is_empty();
+        let is_set = !reader
+            .settings
+            .explicit(&format!("{prefix}.min.isr"))
+            .is_empty();
         StateTopic {
             num_partitions: int("num.partitions"),
             segment_bytes: int("segment.bytes"),
@@ -222,19 +225,34 @@ impl BrokerConfig {
     /// Whether `logging.format` is `json`.
     #[must_use]
     pub fn logs_json(&self) -> bool {
-        SettingsReader { settings: self.settings() }.text("logging.format").as_deref()
+        SettingsReader {
+            settings: self.settings(),
+        }
+        .text("logging.format")
+        .as_deref()
             == Some("json")
     }
 
     /// Builds the typed broker config from `settings`, or returns everything that is wrong with their combination.
     pub fn from_settings(settings: Settings) -> Result<BrokerConfig, Vec<ConfigError>> {
-        let reader = SettingsReader { settings: &settings };
-        let (Listeners { listeners, advertised, loopback_only, security }, mut errors) =
-            listeners::resolve(&settings);
+        let reader = SettingsReader {
+            settings: &settings,
+        };
+        let (
+            Listeners {
+                listeners,
+                advertised,
+                loopback_only,
+                security,
+            },
+            mut errors,
+        ) = listeners::resolve(&settings);
 
         // `broker.id`, Kafka's older name, applies if `node.id` is not set.
-        let broker_id =
-            reader.text("broker.id").and_then(|id| id.parse().ok()).filter(|id| *id >= 0);
+        let broker_id = reader
+            .text("broker.id")
+            .and_then(|id| id.parse().ok())
+            .filter(|id| *id >= 0);
         let node_id_is_set = !settings.explicit("node.id").is_empty() || broker_id.is_some();
         let node_id = match settings.explicit("node.id") {
             [] => broker_id.unwrap_or_else(|| reader.int("node.id")),
@@ -243,8 +261,10 @@ impl BrokerConfig {
         let node_listener =
             listeners::inter_broker_listener_name(&settings, &listeners, &mut errors);
         let (cluster_join, is_on_join_list) = listeners::members_to_join(&settings, &mut errors);
-        let directories =
-            reader.text("log.dirs").or_else(|| reader.text("log.dir")).unwrap_or_default();
+        let directories = reader
+            .text("log.dirs")
+            .or_else(|| reader.text("log.dir"))
+            .unwrap_or_default();
         let log_dirs: Vec<PathBuf> = list::items(&directories).map(PathBuf::from).collect();
         let security = SecurityConfig::read(&settings, security, &listeners, &mut errors);
         let config = BrokerConfig {
@@ -281,7 +301,9 @@ impl BrokerConfig {
                 .unwrap_or_default(),
             log_dirs,
             log_dir_reserve_bytes: u64::try_from(reader.long("log.dir.reserve.bytes")).ok(),
-            num_network_threads: reader.text("num.network.threads").and_then(|n| n.parse().ok()),
+            num_network_threads: reader
+                .text("num.network.threads")
+                .and_then(|n| n.parse().ok()),
             num_io_threads: reader.text("num.io.threads").and_then(|n| n.parse().ok()),
             auto_create_topics_enable: reader.boolean("auto.create.topics.enable"),
             delete_topic_enable: reader.boolean("delete.topic.enable"),
@@ -318,7 +340,9 @@ impl BrokerConfig {
             transactional_id_expiration_ms: reader.int("transactional.id.expiration.ms"),
             transaction_state_topic: StateTopic::read(reader, "transaction.state.log"),
             share_state_topic: StateTopic::read(reader, "share.coordinator.state.topic"),
-            offsets_retention_ms: reader.ms("offsets.retention.minutes").saturating_mul(60_000),
+            offsets_retention_ms: reader
+                .ms("offsets.retention.minutes")
+                .saturating_mul(60_000),
             offsets_retention_check_interval_ms: reader.ms("offsets.retention.check.interval.ms"),
             offsets_commit_timeout_ms: reader.ms("offsets.commit.timeout.ms"),
             offset_metadata_max_bytes: reader.size("offset.metadata.max.bytes"),
@@ -342,7 +366,11 @@ impl BrokerConfig {
         };
         errors.extend(config.find_conflicts(&settings));
         errors.extend(config.group_defaults.check_heartbeats("group.").err());
-        if errors.is_empty() { Ok(BrokerConfig { settings, ..config }) } else { Err(errors) }
+        if errors.is_empty() {
+            Ok(BrokerConfig { settings, ..config })
+        } else {
+            Err(errors)
+        }
     }
 
     /// Applies the settings that were changed at run time, for every broker and for this one. Both maps hold
@@ -364,9 +392,10 @@ impl BrokerConfig {
         let mut settings = self.settings.clone();
         settings.clear_dynamic();
         let mut errors = Vec::new();
-        for (overrides, source) in
-            [(every_broker, Source::DynamicDefaultBroker), (this_broker, Source::DynamicBroker)]
-        {
+        for (overrides, source) in [
+            (every_broker, Source::DynamicDefaultBroker),
+            (this_broker, Source::DynamicBroker),
+        ] {
             for (name, value) in overrides {
                 // An unknown key goes on to `set`, which judges it.
                 let is_dynamic = tables::lookup(Scope::Broker, name)
@@ -376,7 +405,11 @@ impl BrokerConfig {
                 }
             }
         }
-        if errors.is_empty() { Ok(settings) } else { Err(errors) }
+        if errors.is_empty() {
+            Ok(settings)
+        } else {
+            Err(errors)
+        }
     }
 
     /// Sets the node id that the data directory or the cluster has for this broker. `source_name` says which of them, for messages.
@@ -405,14 +438,22 @@ impl BrokerConfig {
     fn find_conflicts(&self, settings: &Settings) -> Vec<ConfigError> {
         let mut errors = Vec::new();
         let mut add_conflict = |key: &str, problem: String, fix: String| {
-            let source = settings.explicit(key).first().map(|setting| setting.source.clone());
+            let source = settings
+                .explicit(key)
+                .first()
+                .map(|setting| setting.source.clone());
             let location = ErrorLocation::from_source(source.unwrap_or(Source::Default));
-            errors.push(ConfigError::Conflict { problem, fix, at: location });
+            errors.push(ConfigError::Conflict {
+                problem,
+                fix,
+                at: location,
+            });
         };
 
         // A memory limit must not make valid settings invalid. A request above its lowered budget is read while no other is.
-        let is_lowered =
-            settings.lowered_defaults().any(|(key, _)| key == "queued.max.request.bytes");
+        let is_lowered = settings
+            .lowered_defaults()
+            .any(|(key, _)| key == "queued.max.request.bytes");
         if self.queued_max_request_bytes < self.socket_request_max_bytes && !is_lowered {
             add_conflict(
                 "queued.max.request.bytes",
@@ -465,7 +506,11 @@ impl BrokerConfig {
                 let problem = if directory == other {
                     format!("log.dirs names {} twice", directory.display())
                 } else {
-                    format!("{} of log.dirs lies in {}", other.display(), directory.display())
+                    format!(
+                        "{} of log.dirs lies in {}",
+                        other.display(),
+                        directory.display()
+                    )
                 };
                 let fix = "give each disk one directory of its own".to_owned();
                 add_conflict("log.dirs", problem, fix);

@@ -97,7 +97,9 @@ pub fn keys_not_written_back(scope: Scope) -> Vec<String> {
         Scope::Topic => TOPIC_KEYS.iter().collect(),
         Scope::Group => GROUP_KEYS.iter().collect(),
     };
-    let hidden = keys.into_iter().filter(|key| is_shown_read_only(key) || key.is_sensitive());
+    let hidden = keys
+        .into_iter()
+        .filter(|key| is_shown_read_only(key) || key.is_sensitive());
     hidden.map(|key| key.name.to_owned()).collect()
 }
 
@@ -167,7 +169,11 @@ impl BrokerConfig {
                     sensitive: key.is_sensitive(),
                     value_type: key.value_type,
                     documentation: key.doc,
-                    synonyms: vec![DescribedSynonym { name: key.name, value, source }],
+                    synonyms: vec![DescribedSynonym {
+                        name: key.name,
+                        value,
+                        source,
+                    }],
                 })
             })
             .collect()
@@ -196,7 +202,9 @@ impl BrokerConfig {
             .collect();
 
         for synonym in key.synonyms {
-            let Some(broker_key) = tables::lookup(Scope::Broker, synonym.name) else { continue };
+            let Some(broker_key) = tables::lookup(Scope::Broker, synonym.name) else {
+                continue;
+            };
             synonyms.extend(self.synonyms_of(broker_key));
         }
 
@@ -235,11 +243,15 @@ impl BrokerConfig {
             })
             .collect();
 
-        synonyms.extend(self.settings().default_of(key).map(|value| DescribedSynonym {
-            name: key.name,
-            value: unless_secret(&value),
-            source: Source::Default,
-        }));
+        synonyms.extend(
+            self.settings()
+                .default_of(key)
+                .map(|value| DescribedSynonym {
+                    name: key.name,
+                    value: unless_secret(&value),
+                    source: Source::Default,
+                }),
+        );
         synonyms
     }
 }

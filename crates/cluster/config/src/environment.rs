@@ -91,17 +91,24 @@ pub(crate) fn setting_of_variable(
 /// Converts a variable's name, without its prefix, to a setting's name. As in Kafka's container images, `_` becomes a dot, `__` an
 /// underscore and `___` a dash.
 fn to_setting_name(name: &str) -> String {
-    name.to_lowercase().replace("___", "-").replace("__", "\0").replace('_', ".").replace('\0', "_")
+    name.to_lowercase()
+        .replace("___", "-")
+        .replace("__", "\0")
+        .replace('_', ".")
+        .replace('\0', "_")
 }
 
 /// Whether this is a variable that Kubernetes sets for a service. `name` is the variable's name without its prefix. The check looks at
 /// the end of the name, because a service `walser-console` gets `WALSER_CONSOLE_SERVICE_HOST`.
 fn is_kubernetes_service_variable(name: &str, value: &str) -> bool {
     let ends_with_words = |ending: &str| {
-        name.strip_suffix(ending).is_some_and(|rest| rest.is_empty() || rest.ends_with('_'))
+        name.strip_suffix(ending)
+            .is_some_and(|rest| rest.is_empty() || rest.ends_with('_'))
     };
     let is_address = value.split_once("://").is_some_and(|(scheme, _)| {
-        ["tcp", "udp", "sctp"].iter().any(|protocol| scheme.eq_ignore_ascii_case(protocol))
+        ["tcp", "udp", "sctp"]
+            .iter()
+            .any(|protocol| scheme.eq_ignore_ascii_case(protocol))
     });
 
     // PORT_9092_TCP, with _ADDR, _PORT or _PROTO behind it.
@@ -109,7 +116,9 @@ fn is_kubernetes_service_variable(name: &str, value: &str) -> bool {
         let mut words = port.split('_');
         (before.is_empty() || before.ends_with('_'))
             && words.next().is_some_and(|port| port.parse::<u16>().is_ok())
-            && words.next().is_some_and(|word| ["TCP", "UDP", "SCTP"].contains(&word))
+            && words
+                .next()
+                .is_some_and(|word| ["TCP", "UDP", "SCTP"].contains(&word))
     });
 
     ends_with_words("SERVICE_HOST")

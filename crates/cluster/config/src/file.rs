@@ -47,7 +47,10 @@ pub(crate) struct Entry {
 /// The entries of a properties file, such as that of a Kafka client. `path` is the name for error messages.
 pub fn read_properties(path: &str, bytes: &[u8]) -> Result<BTreeMap<String, String>, ConfigError> {
     let entries = parse(&Arc::from(path), Format::Properties, bytes)?;
-    Ok(entries.into_iter().map(|entry| (entry.name, entry.value.trim().to_owned())).collect())
+    Ok(entries
+        .into_iter()
+        .map(|entry| (entry.name, entry.value.trim().to_owned()))
+        .collect())
 }
 
 /// The entries of a file of librdkafka, in which a backslash is an ordinary character. `path` is the name for error messages.
@@ -59,7 +62,10 @@ pub fn read_plain_properties(
         .map_err(|(line, problem)| syntax_error(&Arc::from(path), line, problem.to_owned()))?;
     // Doubling each backslash makes the Java properties parser keep it.
     let entries = parse_properties(&Arc::from(path), &text.replace('\\', "\\\\"))?;
-    Ok(entries.into_iter().map(|entry| (entry.name, entry.value.trim().to_owned())).collect())
+    Ok(entries
+        .into_iter()
+        .map(|entry| (entry.name, entry.value.trim().to_owned()))
+        .collect())
 }
 
 /// Decodes a configuration file, and returns its entries in the order of their lines. `path` is the name for error messages.
@@ -83,7 +89,10 @@ fn decode_text(format: Format, bytes: &[u8]) -> Result<String, (usize, &'static 
     let text = match encoding.decode_without_bom_handling_and_without_replacement(rest) {
         Some(text) => text.into_owned(),
         None if encoding != UTF_8 => {
-            return Err((1, "the file begins as UTF-16 and is damaged; save it as UTF-8"));
+            return Err((
+                1,
+                "the file begins as UTF-16 and is damaged; save it as UTF-8",
+            ));
         }
         // A file that also has valid multi-byte UTF-8 is no Latin-1. It is damaged, or joined from two.
         None if format == Format::Properties
@@ -153,7 +162,11 @@ fn parse_properties(path: &Arc<str>, text: &str) -> Result<Vec<Entry>, ConfigErr
                 "there is a value without a key".to_owned(),
             ));
         }
-        entries.push(Entry { name, value: unescape(value)?, line: line_number });
+        entries.push(Entry {
+            name,
+            value: unescape(value)?,
+            line: line_number,
+        });
     }
     Ok(entries)
 }
@@ -174,7 +187,12 @@ fn split_key_value(line: &str) -> (&str, &str) {
     let Some(end) = end else { return (line, "") };
     let (name, rest) = line.split_at(end);
     let rest = rest.trim_start_matches(BLANKS);
-    (name, rest.strip_prefix(['=', ':']).unwrap_or(rest).trim_start_matches(BLANKS))
+    (
+        name,
+        rest.strip_prefix(['=', ':'])
+            .unwrap_or(rest)
+            .trim_start_matches(BLANKS),
+    )
 }
 
 /// Resolves the backslash escapes of Java properties. `None` if a `\u` is not followed by four hexadecimal digits.
@@ -249,9 +267,9 @@ fn toml_text(value: &toml::de::DeValue<'_>) -> Option<String> {
     use toml::de::DeValue;
     Some(match value {
         DeValue::String(text) => text.to_string(),
-        DeValue::Integer(number) => {
-            i64::from_str_radix(number.as_str(), number.radix()).ok()?.to_string()
-        }
+        DeValue::Integer(number) => i64::from_str_radix(number.as_str(), number.radix())
+            .ok()?
+            .to_string(),
         DeValue::Float(number) => number.as_str().to_owned(),
         DeValue::Boolean(boolean) => boolean.to_string(),
         DeValue::Array(items) => items

@@ -104,7 +104,10 @@ impl MigrationPolicy {
     pub(crate) fn read(reader: SettingsReader<'_>) -> MigrationPolicy {
         let policy: String = reader.parsed("group.consumer.migration.policy");
         let allows = |direction| policy == direction || policy == "bidirectional";
-        MigrationPolicy { upgrade: allows("upgrade"), downgrade: allows("downgrade") }
+        MigrationPolicy {
+            upgrade: allows("upgrade"),
+            downgrade: allows("downgrade"),
+        }
     }
 }
 
@@ -124,13 +127,21 @@ pub(crate) fn read_assignors(
         _ => None,
     };
 
-    let names = list::items(&value).map(short_name).collect::<Option<Vec<_>>>().unwrap_or_default();
+    let names = list::items(&value)
+        .map(short_name)
+        .collect::<Option<Vec<_>>>()
+        .unwrap_or_default();
     if names.is_empty()
         && let Some(setting) = reader.settings.explicit(key).first()
     {
         let expected = "uniform, range or both".to_owned();
         let location = ErrorLocation::from_source(setting.source.clone());
-        errors.push(ConfigError::Value { key, value, expected, at: location });
+        errors.push(ConfigError::Value {
+            key,
+            value,
+            expected,
+            at: location,
+        });
     }
     names
 }
@@ -161,7 +172,11 @@ impl QueueSettings {
 impl GroupSettings {
     /// Builds a group's typed settings from its dynamic `overrides` and the broker's defaults. An override that is not understood counts as not set: another release may have stored it.
     pub(crate) fn resolve(settings: &Settings, overrides: &Overrides) -> GroupSettings {
-        let values = GroupValues { settings, overrides, defaults: &[] };
+        let values = GroupValues {
+            settings,
+            overrides,
+            defaults: &[],
+        };
         let ms = |name: &str| Duration::from_millis(values.get(name));
         let member_settings = |kind: &str| MemberSettings {
             session_timeout: ms(&format!("{kind}.session.timeout.ms")),
@@ -176,7 +191,10 @@ impl GroupSettings {
             streams: member_settings("streams"),
             queue: QueueSettings::resolve(&values),
             // RocketMQ's consumers, which lease single records, have other defaults than share groups.
-            leases: QueueSettings::resolve(&GroupValues { defaults: LEASE_DEFAULTS, ..values }),
+            leases: QueueSettings::resolve(&GroupValues {
+                defaults: LEASE_DEFAULTS,
+                ..values
+            }),
             consume_order: ConsumeOrder::parse(&values.get::<String>("rocketmq.consume.order")),
             tasks: TaskSettings {
                 standby_replicas: values.get("streams.num.standby.replicas"),
@@ -193,7 +211,10 @@ impl GroupSettings {
         before: &Overrides,
         after: &Overrides,
     ) -> Result<(), ConfigError> {
-        for (name, value) in after.iter().filter(|(name, value)| before.get(*name) != Some(value)) {
+        for (name, value) in after
+            .iter()
+            .filter(|(name, value)| before.get(*name) != Some(value))
+        {
             if let Some((bound, limit)) = violated_bound(settings, name, value) {
                 return Err(ConfigError::Conflict {
                     problem: format!("{name}={value} is beyond the broker's {bound}={limit}"),
@@ -207,9 +228,11 @@ impl GroupSettings {
 
     /// Fails if a heartbeat interval is not below its session timeout. `prefix` goes before the names of the settings in the error.
     pub(crate) fn check_heartbeats(&self, prefix: &str) -> Result<(), ConfigError> {
-        for (kind, members) in
-            [("consumer", self.consumer), ("share", self.share), ("streams", self.streams)]
-        {
+        for (kind, members) in [
+            ("consumer", self.consumer),
+            ("share", self.share),
+            ("streams", self.streams),
+        ] {
             let interval = members.heartbeat_interval.as_millis();
             let timeout = members.session_timeout.as_millis();
             if interval >= timeout {
@@ -277,7 +300,10 @@ fn violated_bound(settings: &Settings, name: &str, value: &str) -> Option<(&'sta
             Scope::Broker,
             &format!("group.{kind}.{side}.{}", rest.trim_start_matches("num.")),
         )?;
-        Some((key.name, SettingsReader { settings }.parsed::<i64>(key.name)))
+        Some((
+            key.name,
+            SettingsReader { settings }.parsed::<i64>(key.name),
+        ))
     };
     let below = bound("min").filter(|(_, min)| value < *min);
     below.or_else(|| bound("max").filter(|(_, max)| value > *max))

@@ -42,7 +42,14 @@ pub static GROUP_KEYS: &[ConfigKey] = &[
 macro_rules! default_of {
     ($name:literal, $value_type:ident, $default:literal, $valid:expr) => {{
         let doc = concat!("Default of the group setting ", $name, ".");
-        ConfigKey::broker(concat!("group.", $name), $value_type, Some($default), $valid, doc).live()
+        ConfigKey::broker(
+            concat!("group.", $name),
+            $value_type,
+            Some($default),
+            $valid,
+            doc,
+        )
+        .live()
     }};
 }
 
@@ -52,7 +59,9 @@ const fn lower_bound_key(
     valid: ValidValues,
 ) -> ConfigKey {
     let doc = "The lowest value that a group may set for itself.";
-    ConfigKey::broker(name, Int, Some(default), valid, doc).low().live()
+    ConfigKey::broker(name, Int, Some(default), valid, doc)
+        .low()
+        .live()
 }
 
 const fn upper_bound_key(

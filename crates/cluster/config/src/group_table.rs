@@ -33,14 +33,21 @@ impl GroupSettingsTable {
     /// The settings of a group, which need not exist.
     #[must_use]
     pub fn for_group(&self, group: &str) -> Arc<GroupSettings> {
-        self.overridden.read().get(group).cloned().unwrap_or_else(|| self.defaults.load_full())
+        self.overridden
+            .read()
+            .get(group)
+            .cloned()
+            .unwrap_or_else(|| self.defaults.load_full())
     }
 
     /// Resolves the settings of `group` again, after its overrides in `image` have changed.
     pub fn update(&self, config: &BrokerConfig, image: &Image, group: &str) {
         let overrides = image.config(&ConfigResource::Group(group.to_owned()));
         match overrides.map(|overrides| GroupSettings::resolve(config.settings(), overrides)) {
-            Some(settings) => self.overridden.write().insert(group.to_owned(), Arc::new(settings)),
+            Some(settings) => self
+                .overridden
+                .write()
+                .insert(group.to_owned(), Arc::new(settings)),
             None => self.overridden.write().remove(group),
         };
     }
@@ -48,6 +55,8 @@ impl GroupSettingsTable {
     /// Resolves the defaults and the settings of all groups again, after the broker's settings have changed.
     pub fn update_all(&self, config: &BrokerConfig, image: &Image) {
         self.defaults.store(config.group_defaults.clone());
-        image.configured_groups().for_each(|group| self.update(config, image, group));
+        image
+            .configured_groups()
+            .for_each(|group| self.update(config, image, group));
     }
 }

@@ -9,8 +9,15 @@
 const PREFIXES_WITHOUT_EFFECT: &[&str] = &["confluent.", "zookeeper."];
 
 /// Words in the names of Confluent's settings that check or hide something.
-const SECURITY_WORDS: &[&str] =
-    &["audit", "auth", "encrypt", "fips", "require", "security", "validation"];
+const SECURITY_WORDS: &[&str] = &[
+    "audit",
+    "auth",
+    "encrypt",
+    "fips",
+    "require",
+    "security",
+    "validation",
+];
 
 /// What Walser makes of a Kafka setting that it does not have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,7 +54,9 @@ pub(crate) fn classify_setting(name: &str, value: &str) -> Option<Compatibility>
     }
 
     let is_known = WITHOUT_EFFECT.binary_search(&key).is_ok()
-        || PREFIXES_WITHOUT_EFFECT.iter().any(|prefix| name.starts_with(prefix));
+        || PREFIXES_WITHOUT_EFFECT
+            .iter()
+            .any(|prefix| name.starts_with(prefix));
     is_known.then_some(Compatibility::WithoutEffect)
 }
 
@@ -67,8 +76,16 @@ impl ListenerKey<'_> {
             .split_once('.')
             .filter(|(_, key)| key.starts_with("sasl.") || *key == "connections.max.reauth.ms");
         Some(match mechanism_and_key {
-            Some((mechanism, key)) => ListenerKey { listener, mechanism: Some(mechanism), key },
-            None => ListenerKey { listener, mechanism: None, key: rest },
+            Some((mechanism, key)) => ListenerKey {
+                listener,
+                mechanism: Some(mechanism),
+                key,
+            },
+            None => ListenerKey {
+                listener,
+                mechanism: None,
+                key: rest,
+            },
         })
     }
 }
@@ -90,7 +107,12 @@ const fn restricted(
     asks_for: &'static str,
     advice: &'static str,
 ) -> RestrictedSetting {
-    RestrictedSetting { name, is_supported, asks_for, advice }
+    RestrictedSetting {
+        name,
+        is_supported,
+        asks_for,
+        advice,
+    }
 }
 
 fn is_empty(value: &str) -> bool {

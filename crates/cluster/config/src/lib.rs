@@ -94,7 +94,10 @@ use error::ErrorLocation;
 
 /// Finds the definitions of the setting `name`, one for each scope (broker, topic, group) that has it. If none has, returns the more helpful of the broker's and the topic's errors.
 pub fn find_in_all_scopes(name: &str) -> Result<Vec<&'static ConfigKey>, ConfigError> {
-    let keys: Vec<_> = Scope::ALL.into_iter().filter_map(|scope| lookup(scope, name)).collect();
+    let keys: Vec<_> = Scope::ALL
+        .into_iter()
+        .filter_map(|scope| lookup(scope, name))
+        .collect();
     if !keys.is_empty() {
         return Ok(keys);
     }
@@ -120,7 +123,11 @@ pub fn validate_topic_override(name: &str, value: &str) -> Result<String, Config
 /// Checks a value for a group setting and returns it in its normal form.
 pub fn validate_group_override(name: &str, value: &str) -> Result<String, ConfigError> {
     let location = ErrorLocation::from_source(Source::DynamicGroup);
-    value::validate(tables::find(Scope::Group, name, &location)?, value, &location)
+    value::validate(
+        tables::find(Scope::Group, name, &location)?,
+        value,
+        &location,
+    )
 }
 
 /// Whether `name` is a topic setting of an older or newer Kafka release than the one that Walser follows. Mirrored topics bring such
@@ -130,7 +137,9 @@ pub fn is_from_other_kafka_release(name: &str, value: Option<&str>) -> bool {
     if name == "message.timestamp.difference.max.ms" {
         return value.is_none_or(|limit| limit.trim().parse() == Ok(i64::MAX));
     }
-    kafka_names::TOPIC_NAMES_OF_OTHER_RELEASES.binary_search(&name).is_ok()
+    kafka_names::TOPIC_NAMES_OF_OTHER_RELEASES
+        .binary_search(&name)
+        .is_ok()
 }
 
 /// Whether a topic setting with this value asks for something that Walser does not do. Its value is in

@@ -2,7 +2,9 @@
 
 /// The items of a list value.
 pub(crate) fn items(list: &str) -> impl Iterator<Item = &str> {
-    list.split(',').map(str::trim).filter(|item| !item.is_empty())
+    list.split(',')
+        .map(str::trim)
+        .filter(|item| !item.is_empty())
 }
 
 /// Adds the items of `additions` that the comma-separated `list` does not have yet.
@@ -21,5 +23,8 @@ pub fn list_append(list: &str, additions: &str) -> String {
 #[must_use]
 pub fn list_subtract(list: &str, removals: &str) -> String {
     let removals: Vec<&str> = items(removals).collect();
-    items(list).filter(|item| !removals.contains(item)).collect::<Vec<_>>().join(",")
+    items(list)
+        .filter(|item| !removals.contains(item))
+        .collect::<Vec<_>>()
+        .join(",")
 }

@@ -29,7 +29,9 @@ impl Listener {
     pub fn parse(text: &str) -> Option<Listener> {
         let (name, address) = text.split_once("://")?;
         if name.is_empty()
-            || !name.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b))
+            || !name
+                .bytes()
+                .all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b))
         {
             return None;
         }
@@ -45,25 +47,37 @@ impl Listener {
             None => host,
         };
         let name = name.to_ascii_uppercase();
-        Some(Listener { name, host: host.to_owned(), port: port.parse().ok()? })
+        Some(Listener {
+            name,
+            host: host.to_owned(),
+            port: port.parse().ok()?,
+        })
     }
 
     /// Whether only this machine can reach it.
     #[must_use]
     pub fn is_loopback(&self) -> bool {
         self.host.eq_ignore_ascii_case("localhost")
-            || self.host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
+            || self
+                .host
+                .parse::<IpAddr>()
+                .is_ok_and(|address| address.is_loopback())
     }
 
     pub(crate) fn is_localhost(&self) -> bool {
-        ["localhost", "127.0.0.1", "::1"].iter().any(|name| self.host.eq_ignore_ascii_case(name))
+        ["localhost", "127.0.0.1", "::1"]
+            .iter()
+            .any(|name| self.host.eq_ignore_ascii_case(name))
     }
 
     /// Whether the host is empty or a wildcard address such as `0.0.0.0`. A client cannot connect to such an address.
     #[must_use]
     pub fn is_wildcard(&self) -> bool {
         self.host.is_empty()
-            || self.host.parse::<IpAddr>().is_ok_and(|address| address.is_unspecified())
+            || self
+                .host
+                .parse::<IpAddr>()
+                .is_ok_and(|address| address.is_unspecified())
     }
 
     /// Formats the address as `HOST:PORT` for a resolver. An empty host becomes `[::]`, which accepts IPv4 as well.
@@ -89,9 +103,14 @@ impl fmt::Display for Listener {
 
 /// Parses listeners that are separated by commas. `None` if the list is empty, an item is invalid, or a name occurs twice.
 pub(crate) fn parse_list(text: &str) -> Option<Vec<Listener>> {
-    let listeners: Vec<Listener> = list::items(text).map(Listener::parse).collect::<Option<_>>()?;
+    let listeners: Vec<Listener> = list::items(text)
+        .map(Listener::parse)
+        .collect::<Option<_>>()?;
     let is_new = |(index, listener): (usize, &Listener)| {
-        listeners.iter().take(index).all(|other| other.name != listener.name)
+        listeners
+            .iter()
+            .take(index)
+            .all(|other| other.name != listener.name)
     };
     (!listeners.is_empty() && listeners.iter().enumerate().all(is_new)).then_some(listeners)
 }

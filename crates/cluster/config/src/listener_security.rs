@@ -96,7 +96,9 @@ impl ListenerSecurity {
         let has_override = settings.explicit(CLIENT_AUTH) != broker_settings.explicit(CLIENT_AUTH);
         let may_ask_for_certificate = protocol.has_tls() && (has_override || !protocol.has_sasl());
         let client_auth_value = text(CLIENT_AUTH).filter(|_| may_ask_for_certificate);
-        let client_auth = match client_auth_value.map(|value| value.to_ascii_lowercase()).as_deref()
+        let client_auth = match client_auth_value
+            .map(|value| value.to_ascii_lowercase())
+            .as_deref()
         {
             None | Some("none") => ClientAuth::None,
             Some("requested") => ClientAuth::Requested,
@@ -159,7 +161,12 @@ impl ListenerSecurity {
             let problem = format!(
                 "another system names the users of {listener}, and its 'admin' would be a super user"
             );
-            errors.push(conflict_error(settings, "listeners", problem, "set super.users"));
+            errors.push(conflict_error(
+                settings,
+                "listeners",
+                problem,
+                "set super.users",
+            ));
         }
         security
     }
@@ -174,7 +181,9 @@ const KEYS_URL: &str = "sasl.oauthbearer.jwks.endpoint.url";
 impl OauthSettings {
     /// Reads the settings for OAUTHBEARER. Adds an error if the issuer or the audience would go unchecked without an explicit opt-out.
     fn read(reader: SettingsReader<'_>, errors: &mut Vec<ConfigError>) -> OauthSettings {
-        let audiences = reader.text("sasl.oauthbearer.expected.audience").unwrap_or_default();
+        let audiences = reader
+            .text("sasl.oauthbearer.expected.audience")
+            .unwrap_or_default();
         let oauth = OauthSettings {
             keys_url: reader.text(KEYS_URL).unwrap_or_default(),
             refresh: Duration::from_millis(reader.ms("sasl.oauthbearer.jwks.endpoint.refresh.ms")),
@@ -186,9 +195,10 @@ impl OauthSettings {
             skew_seconds: reader.parsed("sasl.oauthbearer.clock.skew.seconds"),
         };
 
-        for (claim, is_expected) in
-            [("issuer", oauth.issuer.is_some()), ("audience", !oauth.audiences.is_empty())]
-        {
+        for (claim, is_expected) in [
+            ("issuer", oauth.issuer.is_some()),
+            ("audience", !oauth.audiences.is_empty()),
+        ] {
             let opt_out = format!("sasl.oauthbearer.allow.unverified.{claim}");
             if !is_expected && !reader.boolean(&opt_out) {
                 let problem = format!("OAUTHBEARER would accept tokens of any {claim}");
@@ -213,12 +223,14 @@ fn read_mechanisms(
             "is not a mechanism of Walser",
             "use SCRAM-SHA-512, SCRAM-SHA-256, PLAIN or OAUTHBEARER",
         )),
-        Some(Mechanism::Plain) if !protocol.has_tls() => {
-            Some(("would send passwords without encryption", "use SASL_SSL, or SCRAM"))
-        }
-        Some(Mechanism::OauthBearer) if reader.text(KEYS_URL).is_none() => {
-            Some(("needs keys to check tokens with", "set sasl.oauthbearer.jwks.endpoint.url"))
-        }
+        Some(Mechanism::Plain) if !protocol.has_tls() => Some((
+            "would send passwords without encryption",
+            "use SASL_SSL, or SCRAM",
+        )),
+        Some(Mechanism::OauthBearer) if reader.text(KEYS_URL).is_none() => Some((
+            "needs keys to check tokens with",
+            "set sasl.oauthbearer.jwks.endpoint.url",
+        )),
         Some(_) => None,
     };
     let Some(enabled) = reader.text(MECHANISMS).filter(|value| !value.is_empty()) else {
@@ -230,10 +242,17 @@ fn read_mechanisms(
 
     for name in list::items(&enabled) {
         if let Some((problem, fix)) = problem_with(Mechanism::from_name(name)) {
-            errors.push(conflict_error(settings, MECHANISMS, format!("{name} {problem}"), fix));
+            errors.push(conflict_error(
+                settings,
+                MECHANISMS,
+                format!("{name} {problem}"),
+                fix,
+            ));
         }
     }
-    list::items(&enabled).filter_map(Mechanism::from_name).collect()
+    list::items(&enabled)
+        .filter_map(Mechanism::from_name)
+        .collect()
 }
 
 /// Builds a conflict error that points to where `key` was set.
@@ -243,7 +262,13 @@ pub(crate) fn conflict_error(
     problem: String,
     fix: &str,
 ) -> ConfigError {
-    let source =
-        settings.explicit(key).first().map_or(Source::Default, |setting| setting.source.clone());
-    ConfigError::Conflict { problem, fix: fix.to_owned(), at: ErrorLocation::from_source(source) }
+    let source = settings
+        .explicit(key)
+        .first()
+        .map_or(Source::Default, |setting| setting.source.clone());
+    ConfigError::Conflict {
+        problem,
+        fix: fix.to_owned(),
+        at: ErrorLocation::from_source(source),
+    }
 }

@@ -22,13 +22,17 @@ pub(crate) fn set_port(
 ) -> Result<(), ConfigError> {
     let reader = SettingsReader { settings };
     let read_listeners = |key: &str| {
-        reader.text(key).and_then(|to_setting| parse_list(&to_setting)).unwrap_or_default()
+        reader
+            .text(key)
+            .and_then(|to_setting| parse_list(&to_setting))
+            .unwrap_or_default()
     };
     let controllers = reader.text("controller.listener.names").unwrap_or_default();
     let mut listeners = read_listeners("listeners");
     let mut advertised = read_listeners("advertised.listeners");
-    let mut for_clients =
-        listeners.iter_mut().filter(|listener| !is_for_controllers(&controllers, listener));
+    let mut for_clients = listeners
+        .iter_mut()
+        .filter(|listener| !is_for_controllers(&controllers, listener));
 
     let (Some(listener), None) = (for_clients.next(), for_clients.next()) else {
         return Err(ConfigError::Conflict {
@@ -41,7 +45,11 @@ pub(crate) fn set_port(
     let old_port = std::mem::replace(&mut listener.port, port);
     let name = listener.name.clone();
     let to_setting = |entries: &[Listener]| {
-        entries.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
+        entries
+            .iter()
+            .map(ToString::to_string)
+            .collect::<Vec<_>>()
+            .join(",")
     };
     settings.set("listeners", &to_setting(&listeners), source.clone())?;
 
@@ -49,7 +57,11 @@ pub(crate) fn set_port(
         |listener: &&mut Listener| listener.name == name && listener.port == old_port;
     if let Some(listener) = advertised.iter_mut().find(has_old_port) {
         listener.port = port;
-        settings.set("advertised.listeners", &to_setting(&advertised), source.clone())?;
+        settings.set(
+            "advertised.listeners",
+            &to_setting(&advertised),
+            source.clone(),
+        )?;
     }
     Ok(())
 }
@@ -66,17 +78,24 @@ pub(crate) fn inter_broker_listener_name(
     listeners: &[Listener],
     errors: &mut Vec<ConfigError>,
 ) -> String {
-    let protocol =
-        SettingsReader { settings }.text("security.inter.broker.protocol").unwrap_or_default();
-    let by_protocol =
-        listeners.iter().find(|listener| listener.name.eq_ignore_ascii_case(&protocol));
-    let default_name =
-        by_protocol.or(listeners.first()).map(|listener| listener.name.clone()).unwrap_or_default();
+    let protocol = SettingsReader { settings }
+        .text("security.inter.broker.protocol")
+        .unwrap_or_default();
+    let by_protocol = listeners
+        .iter()
+        .find(|listener| listener.name.eq_ignore_ascii_case(&protocol));
+    let default_name = by_protocol
+        .or(listeners.first())
+        .map(|listener| listener.name.clone())
+        .unwrap_or_default();
     let Some(setting) = settings.explicit(INTER_BROKER_LISTENER).first() else {
         return default_name;
     };
 
-    match listeners.iter().find(|listener| listener.name.eq_ignore_ascii_case(&setting.value)) {
+    match listeners
+        .iter()
+        .find(|listener| listener.name.eq_ignore_ascii_case(&setting.value))
+    {
         Some(listener) => listener.name.clone(),
         None => {
             errors.push(ConfigError::Conflict {
@@ -106,13 +125,19 @@ pub(crate) fn members_to_join(
         .explicit("cluster.join.token")
         .first()
         .filter(|setting| setting.value.contains('@'));
-    let kafka_setting = settings.explicit("controller.quorum.bootstrap.servers").first();
+    let kafka_setting = settings
+        .explicit("controller.quorum.bootstrap.servers")
+        .first();
     let Some(setting) = join_setting.or(token).or(kafka_setting) else {
         return (Vec::new(), false);
     };
     let reader = SettingsReader { settings };
-    let read_listeners =
-        |key: &str| reader.text(key).and_then(|text| parse_list(&text)).unwrap_or_default();
+    let read_listeners = |key: &str| {
+        reader
+            .text(key)
+            .and_then(|text| parse_list(&text))
+            .unwrap_or_default()
+    };
     let local_listeners: Vec<Listener> = read_listeners("listeners")
         .into_iter()
         .chain(read_listeners("advertised.listeners"))
@@ -175,15 +200,28 @@ pub(crate) fn resolve(settings: &Settings) -> (Listeners, Vec<ConfigError>) {
     let reader = SettingsReader { settings };
     let mut errors = Vec::new();
     let mut add_conflict = |key: &str, problem: String, fix: String| {
-        let source = settings.explicit(key).first().map(|setting| setting.source.clone());
+        let source = settings
+            .explicit(key)
+            .first()
+            .map(|setting| setting.source.clone());
         let location = ErrorLocation::from_source(source.unwrap_or(Source::Default));
-        errors.push(ConfigError::Conflict { problem, fix, at: location });
+        errors.push(ConfigError::Conflict {
+            problem,
+            fix,
+            at: location,
+        });
     };
-    let read_listeners =
-        |key: &str| reader.text(key).and_then(|text| parse_list(&text)).unwrap_or_default();
+    let read_listeners = |key: &str| {
+        reader
+            .text(key)
+            .and_then(|text| parse_list(&text))
+            .unwrap_or_default()
+    };
     let controllers = reader.text("controller.listener.names").unwrap_or_default();
     let is_for_clients = |listener: &Listener| !is_for_controllers(&controllers, listener);
-    let protocols = reader.text("listener.security.protocol.map").unwrap_or_default();
+    let protocols = reader
+        .text("listener.security.protocol.map")
+        .unwrap_or_default();
     let protocols: BTreeMap<String, String> = list::items(&protocols)
         .filter_map(|item| item.split_once(':'))
         .map(|(name, protocol)| (name.trim().to_uppercase(), protocol.trim().to_uppercase()))
@@ -192,9 +230,13 @@ pub(crate) fn resolve(settings: &Settings) -> (Listeners, Vec<ConfigError>) {
 
     let mut resolved = Listeners::default();
     let mut security_errors = Vec::new();
-    for mut listener in read_listeners("listeners").into_iter().filter(is_for_clients) {
-        let protocol =
-            protocols.get(&listener.name).and_then(|name| SecurityProtocol::from_name(name));
+    for mut listener in read_listeners("listeners")
+        .into_iter()
+        .filter(is_for_clients)
+    {
+        let protocol = protocols
+            .get(&listener.name)
+            .and_then(|name| SecurityProtocol::from_name(name));
         if protocol.is_none() {
             add_conflict(
                 "listeners",
@@ -255,11 +297,21 @@ pub(crate) fn resolve(settings: &Settings) -> (Listeners, Vec<ConfigError>) {
     }
 
     let advertised = read_listeners("advertised.listeners");
-    for listener in advertised.iter().filter(|listener| is_for_clients(listener)) {
-        if !resolved.listeners.iter().any(|other| other.name == listener.name) {
+    for listener in advertised
+        .iter()
+        .filter(|listener| is_for_clients(listener))
+    {
+        if !resolved
+            .listeners
+            .iter()
+            .any(|other| other.name == listener.name)
+        {
             add_conflict(
                 "advertised.listeners",
-                format!("{listener} is advertised, and listeners has no {}", listener.name),
+                format!(
+                    "{listener} is advertised, and listeners has no {}",
+                    listener.name
+                ),
                 format!("add {}://HOST:PORT to listeners", listener.name),
             );
         }
@@ -269,7 +321,11 @@ pub(crate) fn resolve(settings: &Settings) -> (Listeners, Vec<ConfigError>) {
         let advertised = explicit.unwrap_or(listener).clone();
         if advertised.is_wildcard() {
             add_conflict(
-                if explicit.is_some() { "advertised.listeners" } else { "listeners" },
+                if explicit.is_some() {
+                    "advertised.listeners"
+                } else {
+                    "listeners"
+                },
                 format!("clients cannot be told to connect to {advertised}"),
                 format!(
                     "set advertised.listeners={}://HOST:{} with the host they reach this machine by",

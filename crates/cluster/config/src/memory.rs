@@ -17,7 +17,9 @@ pub(crate) const MEMORY_LIMIT_DIVISORS: [(&str, u64); 5] = [
 
 /// The most that a setting's default may be under a memory limit. `None` if the setting does not depend on the limit.
 pub(crate) fn default_bytes_max(name: &str, limit_bytes: u64) -> Option<u64> {
-    let (_, divisor) = MEMORY_LIMIT_DIVISORS.iter().find(|(setting, _)| *setting == name)?;
+    let (_, divisor) = MEMORY_LIMIT_DIVISORS
+        .iter()
+        .find(|(setting, _)| *setting == name)?;
     Some((limit_bytes / divisor).max(LOWERED_BYTES_MIN))
 }
 
@@ -41,14 +43,22 @@ mod tests {
         let small = config(256, &[]);
         assert_eq!(small.queued_max_request_bytes, 32 * MIB);
         assert_eq!(small.socket_request_max_bytes, 100 * MIB);
-        assert_eq!(small.settings().lowered_defaults().count(), super::MEMORY_LIMIT_DIVISORS.len());
+        assert_eq!(
+            small.settings().lowered_defaults().count(),
+            super::MEMORY_LIMIT_DIVISORS.len()
+        );
 
         let described = small.describe_broker();
-        let budget =
-            described.iter().find(|setting| setting.name == "queued.max.request.bytes").unwrap();
+        let budget = described
+            .iter()
+            .find(|setting| setting.name == "queued.max.request.bytes")
+            .unwrap();
         assert_eq!(budget.value.as_deref(), Some("33554432"));
 
-        assert_eq!(config(64 << 10, &[]).settings().lowered_defaults().count(), 0);
+        assert_eq!(
+            config(64 << 10, &[]).settings().lowered_defaults().count(),
+            0
+        );
         assert_eq!(config(1, &[]).queued_max_request_bytes, 8 * MIB);
     }
 

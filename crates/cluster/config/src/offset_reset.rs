@@ -32,5 +32,8 @@ fn parse_iso_duration(text: &str) -> Option<Duration> {
     // The parser would also take forms such as `1h`, a sign, and weeks, which Kafka rejects.
     let has_kafka_form = text.starts_with(['P', 'p']) && !text.contains(['W', 'w']);
     let span: Span = text.parse().ok().filter(|_| has_kafka_form)?;
-    span.to_duration(SpanRelativeTo::days_are_24_hours()).ok()?.try_into().ok()
+    span.to_duration(SpanRelativeTo::days_are_24_hours())
+        .ok()?
+        .try_into()
+        .ok()
 }

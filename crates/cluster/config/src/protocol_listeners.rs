@@ -10,32 +10,50 @@ impl BrokerConfig {
     /// The items of `protocols`, in lower case.
     #[must_use]
     pub fn protocols(&self) -> Vec<String> {
-        let text =
-            SettingsReader { settings: self.settings() }.text("protocols").unwrap_or_default();
-        list::items(&text).flat_map(str::split_whitespace).map(str::to_ascii_lowercase).collect()
+        let text = SettingsReader {
+            settings: self.settings(),
+        }
+        .text("protocols")
+        .unwrap_or_default();
+        list::items(&text)
+            .flat_map(str::split_whitespace)
+            .map(str::to_ascii_lowercase)
+            .collect()
     }
 
     /// Whether the protocol's own `listeners` setting is given.
     #[must_use]
     pub fn has_listeners_of(&self, protocol: Protocol) -> bool {
-        !self.settings().explicit(&protocol.listeners_setting()).is_empty()
+        !self
+            .settings()
+            .explicit(&protocol.listeners_setting())
+            .is_empty()
     }
 
     /// The addresses at which other machines can reach this node, each with its protocol, such as `mqtt 0.0.0.0:1883`.
     #[must_use]
     pub fn public_addresses(&self) -> Vec<String> {
-        let kafka = self.listeners.iter().filter(|listener| !listener.is_loopback());
+        let kafka = self
+            .listeners
+            .iter()
+            .filter(|listener| !listener.is_loopback());
         let mut addresses = Vec::from_iter(kafka.map(ToString::to_string));
 
         for protocol in Protocol::ALL.into_iter().chain([Protocol::NATS_WEBSOCKET]) {
             let listeners = match self.derived_listener(protocol) {
                 Some((listener, _)) => listener.host_and_port(),
-                None => SettingsReader { settings: self.settings() }
-                    .text(&protocol.listeners_setting())
-                    .unwrap_or_default(),
+                None => SettingsReader {
+                    settings: self.settings(),
+                }
+                .text(&protocol.listeners_setting())
+                .unwrap_or_default(),
             };
             for item in list::items(&listeners) {
-                let address = item.rsplit("://").next().unwrap_or(item).trim_end_matches('/');
+                let address = item
+                    .rsplit("://")
+                    .next()
+                    .unwrap_or(item)
+                    .trim_end_matches('/');
                 if !Listener::parse(&format!("ANY://{address}"))
                     .is_some_and(|listener| listener.is_loopback())
                 {
@@ -68,8 +86,18 @@ impl BrokerConfig {
             .find(|(listener, _)| listener.name != self.node_listener)
             .or(kafka_listeners().next())?;
         let has_tls = security.protocol.has_tls();
-        let port = if has_tls { protocol.tls_port } else { protocol.port };
-        Some((Listener { port, ..kafka.clone() }, has_tls))
+        let port = if has_tls {
+            protocol.tls_port
+        } else {
+            protocol.port
+        };
+        Some((
+            Listener {
+                port,
+                ..kafka.clone()
+            },
+            has_tls,
+        ))
     }
 }
 
@@ -84,13 +112,20 @@ mod tests {
         let mut settings = Settings::new();
         assert_eq!(settings.add_file("file", Format::Properties, file), []);
 
-        let addresses = BrokerConfig::from_settings(settings).unwrap().public_addresses();
+        let addresses = BrokerConfig::from_settings(settings)
+            .unwrap()
+            .public_addresses();
         assert_eq!(addresses, ["http [::]:3", "mqtt 0.0.0.0:2"]);
     }
 
     #[test]
     fn a_named_protocol_gets_the_host_and_the_security_of_kafka() {
-        let later = Protocol { name: "later", port: 7, tls_port: 8, is_on_by_default: false };
+        let later = Protocol {
+            name: "later",
+            port: 7,
+            tls_port: 8,
+            is_on_by_default: false,
+        };
         let two = "listeners=NODES://127.0.0.1:1,SASL_SSL://a:2\ninter.broker.listener.name=NODES\n\
                    listener.security.protocol.map=NODES:SASL_SSL,SASL_SSL:SASL_SSL\n";
         for (file, protocol, expected) in [
@@ -98,12 +133,18 @@ mod tests {
             ("protocols=ALL", later, Some(("127.0.0.1:7", false))),
             ("protocols=all", Protocol::HTTP, None),
             (&format!("{two}protocols=all"), later, Some(("a:8", true))),
-            (&format!("{two}protocols=rocketmq, http"), Protocol::HTTP, Some(("a:9644", true))),
+            (
+                &format!("{two}protocols=rocketmq, http"),
+                Protocol::HTTP,
+                Some(("a:9644", true)),
+            ),
             ("protocols=http\nhttp.listeners=", Protocol::HTTP, None),
         ] {
             let mut settings = Settings::new();
             assert_eq!(settings.add_file("file", Format::Properties, file), []);
-            let found = BrokerConfig::from_settings(settings).unwrap().derived_listener(protocol);
+            let found = BrokerConfig::from_settings(settings)
+                .unwrap()
+                .derived_listener(protocol);
             let found = found.map(|(listener, has_tls)| (listener.host_and_port(), has_tls));
             assert_eq!(
                 found,

@@ -37,35 +37,75 @@ pub struct Protocol {
 
 impl Protocol {
     /// RocketMQ 5.
-    pub const ROCKETMQ: Protocol =
-        Protocol { name: "rocketmq", port: 8081, tls_port: 8081, is_on_by_default: true };
+    pub const ROCKETMQ: Protocol = Protocol {
+        name: "rocketmq",
+        port: 8081,
+        tls_port: 8081,
+        is_on_by_default: true,
+    };
     /// RocketMQ's classic clients.
-    pub const ROCKETMQ_REMOTING: Protocol =
-        Protocol { name: "rocketmq-remoting", port: 9876, tls_port: 9876, is_on_by_default: false };
+    pub const ROCKETMQ_REMOTING: Protocol = Protocol {
+        name: "rocketmq-remoting",
+        port: 9876,
+        tls_port: 9876,
+        is_on_by_default: false,
+    };
     /// The console, the API and the metrics.
-    pub const HTTP: Protocol =
-        Protocol { name: "http", port: 9644, tls_port: 9644, is_on_by_default: true };
+    pub const HTTP: Protocol = Protocol {
+        name: "http",
+        port: 9644,
+        tls_port: 9644,
+        is_on_by_default: true,
+    };
     /// MQTT.
-    pub const MQTT: Protocol =
-        Protocol { name: "mqtt", port: 1883, tls_port: 8883, is_on_by_default: false };
+    pub const MQTT: Protocol = Protocol {
+        name: "mqtt",
+        port: 1883,
+        tls_port: 8883,
+        is_on_by_default: false,
+    };
     /// AMQP 0-9-1 and 1.0.
-    pub const AMQP: Protocol =
-        Protocol { name: "amqp", port: 5672, tls_port: 5671, is_on_by_default: false };
+    pub const AMQP: Protocol = Protocol {
+        name: "amqp",
+        port: 5672,
+        tls_port: 5671,
+        is_on_by_default: false,
+    };
     /// RabbitMQ's management API. `all` leaves it off, so that an upgrade opens no new interface for administration.
-    pub const AMQP_MANAGEMENT: Protocol =
-        Protocol { name: "amqp-management", port: 15672, tls_port: 15671, is_on_by_default: false };
+    pub const AMQP_MANAGEMENT: Protocol = Protocol {
+        name: "amqp-management",
+        port: 15672,
+        tls_port: 15671,
+        is_on_by_default: false,
+    };
     /// RabbitMQ's metrics for Prometheus. `all` leaves them off too.
-    pub const AMQP_METRICS: Protocol =
-        Protocol { name: "amqp-metrics", port: 15692, tls_port: 15691, is_on_by_default: false };
+    pub const AMQP_METRICS: Protocol = Protocol {
+        name: "amqp-metrics",
+        port: 15692,
+        tls_port: 15691,
+        is_on_by_default: false,
+    };
     /// STOMP.
-    pub const STOMP: Protocol =
-        Protocol { name: "stomp", port: 61613, tls_port: 61614, is_on_by_default: false };
+    pub const STOMP: Protocol = Protocol {
+        name: "stomp",
+        port: 61613,
+        tls_port: 61614,
+        is_on_by_default: false,
+    };
     /// NATS.
-    pub const NATS: Protocol =
-        Protocol { name: "nats", port: 4222, tls_port: 4222, is_on_by_default: false };
+    pub const NATS: Protocol = Protocol {
+        name: "nats",
+        port: 4222,
+        tls_port: 4222,
+        is_on_by_default: false,
+    };
     /// NATS over WebSocket. It has no usual port, so only its own setting switches it on.
-    pub const NATS_WEBSOCKET: Protocol =
-        Protocol { name: "nats.websocket", port: 0, tls_port: 0, is_on_by_default: false };
+    pub const NATS_WEBSOCKET: Protocol = Protocol {
+        name: "nats.websocket",
+        port: 0,
+        tls_port: 0,
+        is_on_by_default: false,
+    };
     /// The protocols that the setting `protocols` can name.
     pub const ALL: [Protocol; 9] = [
         Protocol::ROCKETMQ,

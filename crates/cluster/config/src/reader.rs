@@ -71,7 +71,11 @@ pub(crate) fn inherited_default(
     let Some(setting) = settings.effective(broker_key) else {
         unreachable!("{} was found to have a value", broker_key.name);
     };
-    (synonym.convert_unit(&setting.value), broker_key.name, setting.source)
+    (
+        synonym.convert_unit(&setting.value),
+        broker_key.name,
+        setting.source,
+    )
 }
 
 /// Whether a list value has an item.

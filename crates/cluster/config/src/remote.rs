@@ -84,7 +84,9 @@ impl RemoteStorageConfig {
     /// Reads the settings of tiered storage. There is a bucket only if `remote.storage.url` is set.
     pub(crate) fn read(reader: SettingsReader<'_>) -> RemoteStorageConfig {
         let text = |name: &str| {
-            reader.text(&format!("remote.storage.{name}")).filter(|value| !value.is_empty())
+            reader
+                .text(&format!("remote.storage.{name}"))
+                .filter(|value| !value.is_empty())
         };
         let credentials = match text("credentials").as_deref() {
             Some("environment") => BucketCredentials::Environment,

@@ -96,8 +96,9 @@ impl SecurityConfig {
         let proxies = items("proxy.protocol.addresses");
         let ports = items("proxy.protocol.ports");
         // Only the syntax is checked here, so any address will do.
-        for item in
-            proxies.iter().filter(|network| access::is_in_network(network, [0; 4].into()).is_none())
+        for item in proxies
+            .iter()
+            .filter(|network| access::is_in_network(network, [0; 4].into()).is_none())
         {
             let key = "proxy.protocol.addresses";
             let fix = "write addresses or networks, such as 10.0.0.7,10.1.0.0/16";
@@ -152,14 +153,18 @@ impl SecurityConfig {
     /// Whether clients log in at some listener. An authorizer alone checks permissions without that.
     #[must_use]
     pub fn has_authentication(&self) -> bool {
-        self.listeners.iter().any(ListenerSecurity::has_authentication)
+        self.listeners
+            .iter()
+            .any(ListenerSecurity::has_authentication)
     }
 
     /// The first super user whose name is not the subject of a certificate.
     #[must_use]
     pub fn admin_user(&self) -> Option<&str> {
-        let mut names =
-            self.super_users.iter().filter_map(|principal| principal.strip_prefix("User:"));
+        let mut names = self
+            .super_users
+            .iter()
+            .filter_map(|principal| principal.strip_prefix("User:"));
         names.find(|name| !name.contains('=') && *name != "ANONYMOUS")
     }
 }

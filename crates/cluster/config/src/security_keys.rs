@@ -33,8 +33,11 @@ const fn with_default(
 const ONLY_KAFKAS: &str = "Walser runs no Java classes. This setting accepts only the names of classes that come with Kafka.";
 
 /// The rows that name a Java class which checks something.
-pub(crate) const CLASS_KEYS: [&str; 3] =
-    ["authorizer.class.name", "principal.builder.class", "sasl.server.callback.handler.class"];
+pub(crate) const CLASS_KEYS: [&str; 3] = [
+    "authorizer.class.name",
+    "principal.builder.class",
+    "sasl.server.callback.handler.class",
+];
 
 #[rustfmt::skip]
 pub(crate) const SECURITY_KEYS: &[ConfigKey] = &[

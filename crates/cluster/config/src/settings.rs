@@ -50,8 +50,14 @@ impl Settings {
     pub fn set(&mut self, name: &str, value: &str, source: Source) -> Result<(), ConfigError> {
         let location = ErrorLocation::from_source(source.clone());
         let name = name.trim();
-        if let Some(ListenerKey { listener, mechanism, key }) = ListenerKey::parse(name)
-            && SECURITY_KEYS.iter().any(|definition| definition.name == key)
+        if let Some(ListenerKey {
+            listener,
+            mechanism,
+            key,
+        }) = ListenerKey::parse(name)
+            && SECURITY_KEYS
+                .iter()
+                .any(|definition| definition.name == key)
         {
             // Only PLAIN has users in its JAAS line.
             let is_other_jaas = key == "sasl.jaas.config"
@@ -76,8 +82,10 @@ impl Settings {
                 return self.handle_unimplemented(name, value, compatibility, location);
             }
 
-            let listener_settings =
-                self.listener_overrides.entry(listener.to_lowercase()).or_default();
+            let listener_settings = self
+                .listener_overrides
+                .entry(listener.to_lowercase())
+                .or_default();
             // The SASL mechanisms of a listener share one value of `connections.max.reauth.ms`, and the shortest limit wins.
             let is_shorter = |current: &Setting| {
                 current.value.parse().is_ok_and(|current_ms: i64| {
@@ -132,7 +140,11 @@ impl Settings {
                 self.without_effect.insert(name.to_owned());
             }
             Compatibility::Unsupported(asks_for, advice) => {
-                let display_value = if may_be_secret(name) { "(hidden)" } else { value.trim() };
+                let display_value = if may_be_secret(name) {
+                    "(hidden)"
+                } else {
+                    value.trim()
+                };
                 return Err(ConfigError::Conflict {
                     problem: format!("{name}={display_value} asks for {asks_for}"),
                     fix: advice.to_owned(),
@@ -149,7 +161,10 @@ impl Settings {
         if let Some(overrides) = self.listener_overrides.get(&name.to_lowercase()) {
             values.extend(overrides.values.clone());
         }
-        Settings { values, ..Settings::default() }
+        Settings {
+            values,
+            ..Settings::default()
+        }
     }
 
     /// The settings of Kafka that were set and change nothing here, by name.
@@ -237,9 +252,15 @@ impl Settings {
     pub(crate) fn set_cluster_value(&mut self, key: &'static ConfigKey, value: Option<&str>) {
         self.values.remove(key.name);
         let source = Source::Flag(Arc::from("the cluster"));
-        self.values.extend(
-            value.map(|value| (key.name, vec![Setting { value: value.to_owned(), source }])),
-        );
+        self.values.extend(value.map(|value| {
+            (
+                key.name,
+                vec![Setting {
+                    value: value.to_owned(),
+                    source,
+                }],
+            )
+        }));
     }
 
     /// The values that were set for a key, strongest first.
@@ -255,7 +276,10 @@ impl Settings {
             return Some(setting.clone());
         }
 
-        Some(Setting { value: self.default_of(key)?, source: Source::Default })
+        Some(Setting {
+            value: self.default_of(key)?,
+            source: Source::Default,
+        })
     }
 
     /// The default of a key on this node, which a memory limit may have lowered.
@@ -292,7 +316,9 @@ impl Settings {
 
 /// Whether the value of a setting may be a secret, even if its name is misspelled.
 fn may_be_secret(name: &str) -> bool {
-    ["pass", "jaas", "secret"].iter().any(|part| name.contains(part))
+    ["pass", "jaas", "secret"]
+        .iter()
+        .any(|part| name.contains(part))
         || name.ends_with(".key")
         || name.ends_with(".token")
 }

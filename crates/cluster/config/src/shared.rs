@@ -35,8 +35,11 @@ impl BrokerConfig {
             Err(errors) => errors,
         };
         let shared_names = SHARED_SETTINGS.map(|(name, _)| name);
-        let dynamic_configs =
-            self.config_resources().map(|resource| image.config(&resource)).into_iter().flatten();
+        let dynamic_configs = self
+            .config_resources()
+            .map(|resource| image.config(&resource))
+            .into_iter()
+            .flatten();
         let names = Vec::from_iter(
             shared_names
                 .into_iter()
@@ -47,8 +50,10 @@ impl BrokerConfig {
         let mut applied = Vec::new();
         // Tries all shared settings together, and then each name alone. It goes through the names twice, because a value may be valid
         // only once another has been applied.
-        for candidates in
-            [&shared_names[..]].into_iter().chain(names.chunks(1)).chain(names.chunks(1))
+        for candidates in [&shared_names[..]]
+            .into_iter()
+            .chain(names.chunks(1))
+            .chain(names.chunks(1))
         {
             if let Ok(next) = self.with_selected_configs(image, |name| {
                 applied.contains(&name) || candidates.contains(&name)
@@ -62,7 +67,10 @@ impl BrokerConfig {
 
     /// The resources whose run-time settings apply to this node: the default for all brokers, and then this broker.
     fn config_resources(&self) -> [ConfigResource; 2] {
-        [ConfigResource::ClusterDefault, ConfigResource::Broker(NodeId(self.node_id))]
+        [
+            ConfigResource::ClusterDefault,
+            ConfigResource::Broker(NodeId(self.node_id)),
+        ]
     }
 
     /// Applies the dynamic configs in `image`, and the cluster's values of the settings that all nodes share, to the settings that this node started with. Takes only those whose names `includes` accepts.
@@ -72,25 +80,30 @@ impl BrokerConfig {
         includes: impl Fn(&str) -> bool,
     ) -> Result<BrokerConfig, Vec<ConfigError>> {
         let [every_broker, this_broker] = self.config_resources().map(|resource| {
-            let mut changes =
-                image.config(&resource).map(|configs| (**configs).clone()).unwrap_or_default();
+            let mut changes = image
+                .config(&resource)
+                .map(|configs| (**configs).clone())
+                .unwrap_or_default();
             changes.retain(|name, _| includes(name));
             changes
         });
 
         let mut settings = self.dynamic_settings(&every_broker, &this_broker)?;
-        for (name, retention_order) in
-            SHARED_SETTINGS.into_iter().filter(|(name, _)| includes(name))
+        for (name, retention_order) in SHARED_SETTINGS
+            .into_iter()
+            .filter(|(name, _)| includes(name))
         {
             let key = tables::lookup(Scope::Broker, name);
-            let Some((key, cluster_value)) = key.zip(image.shared_setting(name)) else { continue };
+            let Some((key, cluster_value)) = key.zip(image.shared_setting(name)) else {
+                continue;
+            };
             let local_value = comparable_value(&settings, name);
 
             // A setting that needs a restart gets whichever value retains more data, the local one or the cluster's, because the cluster may agree on the local one next.
             let value = match key.update {
-                UpdateMode::Restart => {
-                    retention_order.choose(&[cluster_value, &local_value]).unwrap_or(cluster_value)
-                }
+                UpdateMode::Restart => retention_order
+                    .choose(&[cluster_value, &local_value])
+                    .unwrap_or(cluster_value),
                 // One node can suspend its retention before the others have agreed.
                 UpdateMode::Live if name == "log.retention.hold" && local_value == "true" => {
                     &local_value
@@ -121,11 +134,18 @@ fn is_set_explicitly(settings: &Settings, name: &str) -> bool {
 /// This node's value of a setting that all nodes share, in a form that nodes can compare. Empty if the setting has no value.
 fn comparable_value(settings: &Settings, name: &str) -> String {
     let value = match name {
-        MIN_IN_SYNC => settings.explicit(name).first().map(|setting| setting.value.clone()),
+        MIN_IN_SYNC => settings
+            .explicit(name)
+            .first()
+            .map(|setting| setting.value.clone()),
         // It may be given in minutes or hours, and every negative value means no limit.
         "log.retention.ms" => tables::lookup(Scope::Topic, "retention.ms").map(|key| {
             let (ms, ..) = inherited_default(settings, key);
-            if ms.starts_with('-') { "-1".to_owned() } else { ms }
+            if ms.starts_with('-') {
+                "-1".to_owned()
+            } else {
+                ms
+            }
         }),
         _ => tables::lookup(Scope::Broker, name)
             .and_then(|key| settings.effective(key))

@@ -35,7 +35,11 @@ pub fn nearest_name(scope: Scope, name: &str) -> Option<&'static str> {
         Scope::Broker => kafka_names::WITHOUT_EFFECT,
         Scope::Topic | Scope::Group => &[],
     };
-    let names = scope.keys().iter().map(|key| key.name).chain(kafka_only_names.iter().copied());
+    let names = scope
+        .keys()
+        .iter()
+        .map(|key| key.name)
+        .chain(kafka_only_names.iter().copied());
     let (distance, nearest) = names
         .map(|other| (edit_distance(&name, other), other))
         .min_by_key(|(distance, _)| *distance)?;
@@ -50,13 +54,19 @@ pub(crate) fn find(
 ) -> Result<&'static ConfigKey, ConfigError> {
     lookup(scope, name).ok_or_else(|| {
         if scope == Scope::Broker && kafka_names::classify_setting(name, "").is_some() {
-            return ConfigError::Unsupported { scope, name: name.to_owned(), at: location.clone() };
+            return ConfigError::Unsupported {
+                scope,
+                name: name.to_owned(),
+                at: location.clone(),
+            };
         }
         ConfigError::Unknown {
             scope,
             name: name.to_owned(),
             nearest: nearest_name(scope, name),
-            other_scope: Scope::ALL.into_iter().find(|other| lookup(*other, name).is_some()),
+            other_scope: Scope::ALL
+                .into_iter()
+                .find(|other| lookup(*other, name).is_some()),
             at: location.clone(),
         }
     })

@@ -15,9 +15,15 @@ mod variables;
 
 fn set(assignments: &[&str]) -> Result<BrokerConfig, Vec<ConfigError>> {
     let mut settings = Settings::new();
-    let errors: Vec<_> =
-        assignments.iter().filter_map(|text| settings.set_flag(text).err()).collect();
-    if errors.is_empty() { BrokerConfig::from_settings(settings) } else { Err(errors) }
+    let errors: Vec<_> = assignments
+        .iter()
+        .filter_map(|text| settings.set_flag(text).err())
+        .collect();
+    if errors.is_empty() {
+        BrokerConfig::from_settings(settings)
+    } else {
+        Err(errors)
+    }
 }
 
 fn broker(assignments: &[&str]) -> BrokerConfig {
@@ -25,7 +31,10 @@ fn broker(assignments: &[&str]) -> BrokerConfig {
 }
 
 fn map(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
-    pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
+    pairs
+        .iter()
+        .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
+        .collect()
 }
 
 /// The errors of a properties file called `server.properties`, one line each.
@@ -33,7 +42,9 @@ fn complaints(file: &str) -> String {
     let mut settings = Settings::new();
     let mut errors = settings.add_file("server.properties", Format::Properties, file);
     if errors.is_empty() {
-        errors = BrokerConfig::from_settings(settings).err().unwrap_or_default();
+        errors = BrokerConfig::from_settings(settings)
+            .err()
+            .unwrap_or_default();
     }
     errors.iter().map(|error| format!("{error}\n")).collect()
 }
@@ -44,20 +55,37 @@ fn topic_described(
     name: &str,
 ) -> DescribedConfig {
     let all = config.describe_topic(&map(overrides));
-    all.into_iter().find(|described| described.name == name).unwrap()
+    all.into_iter()
+        .find(|described| described.name == name)
+        .unwrap()
 }
 
 #[test]
 fn tables_are_sorted_and_without_duplicates() {
     for scope in Scope::ALL {
         for pair in scope.keys().windows(2) {
-            assert!(pair[0].name < pair[1].name, "{} stands before {}", pair[0].name, pair[1].name);
+            assert!(
+                pair[0].name < pair[1].name,
+                "{} stands before {}",
+                pair[0].name,
+                pair[1].name
+            );
         }
     }
-    for names in [kafka_names::WITHOUT_EFFECT, kafka_names::TOPIC_NAMES_OF_OTHER_RELEASES] {
-        assert!(names.windows(2).all(|pair| pair[0] < pair[1]), "Kafka's names are not sorted");
+    for names in [
+        kafka_names::WITHOUT_EFFECT,
+        kafka_names::TOPIC_NAMES_OF_OTHER_RELEASES,
+    ] {
+        assert!(
+            names.windows(2).all(|pair| pair[0] < pair[1]),
+            "Kafka's names are not sorted"
+        );
     }
-    assert!(kafka_names::RESTRICTED_SETTINGS.windows(2).all(|pair| pair[0].name < pair[1].name));
+    assert!(
+        kafka_names::RESTRICTED_SETTINGS
+            .windows(2)
+            .all(|pair| pair[0].name < pair[1].name)
+    );
 }
 
 #[test]
@@ -68,7 +96,11 @@ fn every_row_is_complete() {
             "{} cannot be told from an environment variable",
             key.name
         );
-        assert!(key.doc.ends_with('.'), "{} is not documented in a sentence", key.name);
+        assert!(
+            key.doc.ends_with('.'),
+            "{} is not documented in a sentence",
+            key.name
+        );
         assert_eq!(lookup(key.scope, key.name), Some(key));
         assert!(
             key.scope == Scope::Topic || kafka_names::classify_setting(key.name, "").is_none(),
@@ -78,14 +110,23 @@ fn every_row_is_complete() {
 
         if let Some(default) = key.default {
             let at = ErrorLocation::from_source(Source::Default);
-            assert_eq!(value::validate(key, default, &at).as_deref(), Ok(default), "{}", key.name);
+            assert_eq!(
+                value::validate(key, default, &at).as_deref(),
+                Ok(default),
+                "{}",
+                key.name
+            );
         }
     }
 }
 
 #[test]
 fn every_topic_and_group_key_has_a_default() {
-    for key in TOPIC_KEYS.iter().chain(GROUP_KEYS).filter(|key| key.default.is_none()) {
+    for key in TOPIC_KEYS
+        .iter()
+        .chain(GROUP_KEYS)
+        .filter(|key| key.default.is_none())
+    {
         let mut has_default = false;
         for synonym in key.synonyms {
             let broker_key = lookup(Scope::Broker, synonym.name)
@@ -99,12 +140,21 @@ fn every_topic_and_group_key_has_a_default() {
 #[test]
 fn defaults_are_the_promised_ones() {
     let config = BrokerConfig::default();
-    assert_eq!(config.listeners[0].to_string(), "PLAINTEXT://127.0.0.1:9092");
+    assert_eq!(
+        config.listeners[0].to_string(),
+        "PLAINTEXT://127.0.0.1:9092"
+    );
     assert_eq!(config.advertised_listeners, config.listeners);
     assert_eq!(config.topic_defaults.log.durability, Durability::Fsync);
-    assert_eq!(config.topic_defaults.log.retention_ms, Some(7 * 24 * 3_600_000));
+    assert_eq!(
+        config.topic_defaults.log.retention_ms,
+        Some(7 * 24 * 3_600_000)
+    );
     assert_eq!(config.topic_defaults.log.retention_bytes, None);
-    assert_eq!(config.topic_defaults.log.timestamp_before_max_ms, u64::MAX >> 1);
+    assert_eq!(
+        config.topic_defaults.log.timestamp_before_max_ms,
+        u64::MAX >> 1
+    );
     assert_eq!(config.topic_defaults.log.timestamp_after_max_ms, 3_600_000);
     assert_eq!(config.topic_defaults.log, log::LogConfig::default());
     assert_eq!(config.offsets_retention_ms, 7 * 24 * 3_600_000);
@@ -115,7 +165,10 @@ fn defaults_are_the_promised_ones() {
 fn stronger_sources_win_and_the_weaker_are_remembered() {
     let mut settings = Settings::new();
     let file = "num.partitions=2\nlog.retention.hours=1\n";
-    assert_eq!(settings.add_file("a.properties", Format::Properties, file), []);
+    assert_eq!(
+        settings.add_file("a.properties", Format::Properties, file),
+        []
+    );
 
     let check = |settings: &Settings, partitions: i32, sources: &[&str]| {
         let config = BrokerConfig::from_settings(settings.clone()).unwrap();
@@ -134,17 +187,30 @@ fn stronger_sources_win_and_the_weaker_are_remembered() {
     let environment = [("WALSER_NUM_PARTITIONS".to_owned(), "3".to_owned())];
     assert_eq!(settings.add_environment(environment), []);
 
-    check(&settings, 4, &["--set num.partitions=4", "WALSER_NUM_PARTITIONS", "a.properties:1"]);
+    check(
+        &settings,
+        4,
+        &[
+            "--set num.partitions=4",
+            "WALSER_NUM_PARTITIONS",
+            "a.properties:1",
+        ],
+    );
     settings.set_flag("num.partitions=5").unwrap();
     let config = BrokerConfig::from_settings(settings).unwrap();
     assert_eq!(config.num_partitions, 5, "the last flag counts");
 
     let changed = config
-        .with_dynamic(&map(&[("num.partitions", "6")]), &map(&[("num.partitions", "7")]))
+        .with_dynamic(
+            &map(&[("num.partitions", "6")]),
+            &map(&[("num.partitions", "7")]),
+        )
         .unwrap();
     assert_eq!(changed.num_partitions, 7);
 
-    let changed = changed.with_dynamic(&map(&[("num.partitions", "6")]), &map(&[])).unwrap();
+    let changed = changed
+        .with_dynamic(&map(&[("num.partitions", "6")]), &map(&[]))
+        .unwrap();
     assert_eq!(changed.num_partitions, 6);
     assert_eq!(changed.with_dynamic(&map(&[]), &map(&[])).unwrap(), config);
 }
@@ -152,8 +218,12 @@ fn stronger_sources_win_and_the_weaker_are_remembered() {
 #[test]
 fn other_environment_variables_are_left_alone() {
     let mut settings = Settings::new();
-    let variables = [("PATH", "/bin"), ("WALSER_LOG", "debug"), ("WALSER_NODE_ID", "4")]
-        .map(|(name, value)| (name.to_owned(), value.to_owned()));
+    let variables = [
+        ("PATH", "/bin"),
+        ("WALSER_LOG", "debug"),
+        ("WALSER_NODE_ID", "4"),
+    ]
+    .map(|(name, value)| (name.to_owned(), value.to_owned()));
     assert_eq!(settings.add_environment(variables), []);
     assert_eq!(BrokerConfig::from_settings(settings).unwrap().node_id, 4);
 }
@@ -162,10 +232,19 @@ fn other_environment_variables_are_left_alone() {
 fn retention_units_win_in_kafkas_order() {
     let retention = |assignments: &[&str]| broker(assignments).topic_defaults.log.retention_ms;
     assert_eq!(retention(&["log.retention.hours=2"]), Some(7_200_000));
-    assert_eq!(retention(&["log.retention.hours=2", "log.retention.minutes=1"]), Some(60_000));
-    assert_eq!(retention(&["log.retention.minutes=1", "log.retention.ms=5"]), Some(5));
+    assert_eq!(
+        retention(&["log.retention.hours=2", "log.retention.minutes=1"]),
+        Some(60_000)
+    );
+    assert_eq!(
+        retention(&["log.retention.minutes=1", "log.retention.ms=5"]),
+        Some(5)
+    );
     assert_eq!(retention(&["log.retention.hours=-1"]), None);
-    assert_eq!(broker(&["log.roll.hours=1"]).topic_defaults.log.segment_ms, 3_600_000);
+    assert_eq!(
+        broker(&["log.roll.hours=1"]).topic_defaults.log.segment_ms,
+        3_600_000
+    );
 }
 
 #[test]
@@ -182,29 +261,55 @@ fn topic_overrides_win_over_the_broker() {
     .unwrap();
 
     assert_eq!(topic.log.retention_ms, None);
-    assert_eq!(topic.log.cleanup, CleanupPolicy { delete: true, compact: true });
+    assert_eq!(
+        topic.log.cleanup,
+        CleanupPolicy {
+            delete: true,
+            compact: true
+        }
+    );
     assert_eq!(topic.log.durability, Durability::Relaxed);
-    assert_eq!(topic.log.compression, Compression::Codec(Codec::Zstd, Some(3)));
-    assert_eq!(TopicConfig::resolve(&config, &map(&[])).unwrap(), config.topic_defaults);
+    assert_eq!(
+        topic.log.compression,
+        Compression::Codec(Codec::Zstd, Some(3))
+    );
+    assert_eq!(
+        TopicConfig::resolve(&config, &map(&[])).unwrap(),
+        config.topic_defaults
+    );
 
     let gzip = map(&[("compression.type", "gzip")]);
     assert_eq!(
-        TopicConfig::resolve(&config, &gzip).unwrap().log.compression,
+        TopicConfig::resolve(&config, &gzip)
+            .unwrap()
+            .log
+            .compression,
         Compression::Codec(Codec::Gzip, None)
     );
     assert_eq!(
-        validate_topic_override("retention.ms", "-2").unwrap_err().to_string(),
+        validate_topic_override("retention.ms", "-2")
+            .unwrap_err()
+            .to_string(),
         "retention.ms cannot be '-2': it takes a whole number, -1 or more"
     );
 }
 
 #[test]
 fn one_setting_that_is_not_understood_does_not_cost_a_topic_the_others() {
-    let stored =
-        map(&[("cleanup.policy", "compact"), ("from.the.future", "1"), ("segment.ms", "soon")]);
+    let stored = map(&[
+        ("cleanup.policy", "compact"),
+        ("from.the.future", "1"),
+        ("segment.ms", "soon"),
+    ]);
     let config = BrokerConfig::default();
     let topic = TopicConfig::resolve(&config, &stored).unwrap();
-    assert_eq!(topic.log.cleanup, CleanupPolicy { delete: false, compact: true });
+    assert_eq!(
+        topic.log.cleanup,
+        CleanupPolicy {
+            delete: false,
+            compact: true
+        }
+    );
     assert_eq!(topic.log.segment_ms, config.topic_defaults.log.segment_ms);
 }
 
@@ -281,7 +386,10 @@ fn wrong_settings_are_named_with_the_way_out() {
             "server.properties:1: group.min.session.timeout.ms=10 is above group.max.session.timeout.ms=9; \
              lower the first or raise the second\n",
         ),
-        ("=5\n", "server.properties:1: there is a value without a key\n"),
+        (
+            "=5\n",
+            "server.properties:1: there is a value without a key\n",
+        ),
         (
             "\nnode.id=\\u00zz\n",
             "server.properties:2: \\u must be followed by four hexadecimal digits\n",
@@ -300,7 +408,10 @@ fn errors_name_flag_and_variable() {
     );
 
     let errors = set(&["num.partitions"]).unwrap_err();
-    assert_eq!(errors[0].to_string(), "--set num.partitions: a setting is given as KEY=VALUE");
+    assert_eq!(
+        errors[0].to_string(),
+        "--set num.partitions: a setting is given as KEY=VALUE"
+    );
     let variable = [("WALSER_NUM_PARTITION".to_owned(), "1".to_owned())];
     assert_eq!(
         Settings::new().add_environment(variable)[0].to_string(),
@@ -310,9 +421,14 @@ fn errors_name_flag_and_variable() {
 
 #[test]
 fn changes_at_run_time_are_checked() {
-    assert_eq!(validate_broker_override("num.partitions", " 07 ").unwrap(), "7");
     assert_eq!(
-        validate_broker_override("node.id", "7").unwrap_err().to_string(),
+        validate_broker_override("num.partitions", " 07 ").unwrap(),
+        "7"
+    );
+    assert_eq!(
+        validate_broker_override("node.id", "7")
+            .unwrap_err()
+            .to_string(),
         "node.id takes effect only when the broker starts: set it in the configuration file and restart"
     );
     assert_eq!(
@@ -320,11 +436,15 @@ fn changes_at_run_time_are_checked() {
         "compact,delete"
     );
     assert_eq!(
-        validate_topic_override("cleanup.policy", "none").unwrap_err().to_string(),
+        validate_topic_override("cleanup.policy", "none")
+            .unwrap_err()
+            .to_string(),
         "cleanup.policy cannot be 'none': it takes any of compact, delete, with commas between them"
     );
     assert_eq!(
-        validate_broker_override("background.threads", "1").unwrap_err().to_string(),
+        validate_broker_override("background.threads", "1")
+            .unwrap_err()
+            .to_string(),
         "'background.threads' is a broker setting of Kafka that has no effect in Walser"
     );
 
@@ -351,7 +471,10 @@ fn toml_tables_join_with_dots() {
     let mut settings = Settings::new();
     let file = "node.id = 3\n\"max.connections.per.ip\" = 9\n\n[log]\ndurability = 'relaxed'\ncleanup.policy = ['compact', 'delete']\n[log.retention]\nms = -1\n";
     assert_eq!(settings.add_file("w.toml", Format::Toml, file), []);
-    assert_eq!(settings.explicit("log.retention.ms")[0].source.to_string(), "w.toml:8");
+    assert_eq!(
+        settings.explicit("log.retention.ms")[0].source.to_string(),
+        "w.toml:8"
+    );
 
     let config = BrokerConfig::from_settings(settings).unwrap();
     assert_eq!((config.node_id, config.max_connections_per_ip), (3, 9));
@@ -375,10 +498,22 @@ fn toml_tables_join_with_dots() {
 #[test]
 fn listeners_are_understood() {
     let parse = |text: &str| Listener::parse(text).map(|l| (l.host_and_port(), l.is_loopback()));
-    assert_eq!(parse("PLAINTEXT://localhost:1"), Some(("localhost:1".to_owned(), true)));
-    assert_eq!(parse("PLAINTEXT://[::1]:0"), Some(("[::1]:0".to_owned(), true)));
-    assert_eq!(parse("PLAINTEXT://:9092"), Some(("[::]:9092".to_owned(), false)));
-    assert_eq!(parse("PLAINTEXT://10.0.0.1:9092"), Some(("10.0.0.1:9092".to_owned(), false)));
+    assert_eq!(
+        parse("PLAINTEXT://localhost:1"),
+        Some(("localhost:1".to_owned(), true))
+    );
+    assert_eq!(
+        parse("PLAINTEXT://[::1]:0"),
+        Some(("[::1]:0".to_owned(), true))
+    );
+    assert_eq!(
+        parse("PLAINTEXT://:9092"),
+        Some(("[::]:9092".to_owned(), false))
+    );
+    assert_eq!(
+        parse("PLAINTEXT://10.0.0.1:9092"),
+        Some(("10.0.0.1:9092".to_owned(), false))
+    );
 
     for wrong in [
         "",
@@ -402,10 +537,16 @@ fn topics_are_described_with_their_sources() {
     let config = broker(&["log.retention.hours=1"]);
     let found = topic_described(&config, &[("retention.ms", "5")], "retention.ms");
     assert_eq!(found.value.as_deref(), Some("5"));
-    assert_eq!((found.source.wire_code(), found.is_default, found.read_only), (1, false, false));
+    assert_eq!(
+        (found.source.wire_code(), found.is_default, found.read_only),
+        (1, false, false)
+    );
 
-    let synonyms: Vec<(&str, Option<&str>, i8)> =
-        found.synonyms.iter().map(|s| (s.name, s.value.as_deref(), s.source.wire_code())).collect();
+    let synonyms: Vec<(&str, Option<&str>, i8)> = found
+        .synonyms
+        .iter()
+        .map(|s| (s.name, s.value.as_deref(), s.source.wire_code()))
+        .collect();
     assert_eq!(
         synonyms,
         [
@@ -416,14 +557,21 @@ fn topics_are_described_with_their_sources() {
     );
 
     let found = topic_described(&config, &[], "retention.ms");
-    assert_eq!((found.value.as_deref(), found.source.wire_code()), (Some("3600000"), 4));
+    assert_eq!(
+        (found.value.as_deref(), found.source.wire_code()),
+        (Some("3600000"), 4)
+    );
     let found = topic_described(&config, &[], "segment.bytes");
     assert_eq!((found.source.wire_code(), found.is_default), (5, true));
 
-    let changed =
-        config.with_dynamic(&map(&[("log.segment.bytes", "1048576")]), &map(&[])).unwrap();
+    let changed = config
+        .with_dynamic(&map(&[("log.segment.bytes", "1048576")]), &map(&[]))
+        .unwrap();
     let found = topic_described(&changed, &[], "segment.bytes");
-    assert_eq!((found.value.as_deref(), found.source.wire_code()), (Some("1048576"), 3));
+    assert_eq!(
+        (found.value.as_deref(), found.source.wire_code()),
+        (Some("1048576"), 3)
+    );
     assert_eq!(changed.topic_defaults.log.segment_bytes, 1_048_576);
 }
 
@@ -435,9 +583,18 @@ fn brokers_are_described() {
 
     let find = |name: &str| all.iter().find(|found| found.name == name).unwrap();
     assert_eq!(find("node.id").value.as_deref(), Some("5"));
-    assert_eq!((find("node.id").source.wire_code(), find("node.id").read_only), (4, true));
     assert_eq!(
-        (find("log.retention.ms").value.as_deref(), find("log.retention.ms").is_default),
+        (
+            find("node.id").source.wire_code(),
+            find("node.id").read_only
+        ),
+        (4, true)
+    );
+    assert_eq!(
+        (
+            find("log.retention.ms").value.as_deref(),
+            find("log.retention.ms").is_default
+        ),
         (None, true)
     );
     assert!(!find("num.partitions").read_only);
@@ -479,7 +636,11 @@ fn topic_settings_are_refused_by_value_and_not_by_name() {
         ("retention.ms", "5", true),
     ] {
         let kept = validate_topic_override(name, value).unwrap();
-        assert_eq!(is_without_effect(name, &kept), !has_effect, "{name}={value}");
+        assert_eq!(
+            is_without_effect(name, &kept),
+            !has_effect,
+            "{name}={value}"
+        );
         let found = topic_described(&BrokerConfig::default(), &[(name, value)], name);
         assert_eq!(found.value.as_deref(), Some(value), "{name} is kept");
     }
@@ -512,7 +673,13 @@ fn near_names_are_found_and_far_ones_are_not() {
 fn a_join_list_tells_loopback_addresses_apart() {
     let list = "cluster.join=localhost:9092,127.0.0.2:9092";
     let first = broker(&["listeners=PLAINTEXT://127.0.0.1:9092", list]);
-    assert_eq!((first.cluster_join, first.is_on_join_list), (vec!["127.0.0.2:9092".into()], true));
+    assert_eq!(
+        (first.cluster_join, first.is_on_join_list),
+        (vec!["127.0.0.2:9092".into()], true)
+    );
     let third = broker(&["listeners=PLAINTEXT://127.0.0.3:9092", list]);
-    assert_eq!((third.cluster_join.len(), third.is_on_join_list), (2, false));
+    assert_eq!(
+        (third.cluster_join.len(), third.is_on_join_list),
+        (2, false)
+    );
 }

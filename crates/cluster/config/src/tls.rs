@@ -38,10 +38,17 @@ impl TlsSettings {
     pub fn read(get: impl Fn(&str) -> Option<String>) -> TlsSettings {
         let text = |name: &str| get(name).filter(|value| !value.is_empty());
         let secret = |name: &str| Secret::new(text(name).unwrap_or_default());
-        let list = |name| list::items(&text(name).unwrap_or_default()).map(str::to_owned).collect();
+        let list = |name| {
+            list::items(&text(name).unwrap_or_default())
+                .map(str::to_owned)
+                .collect()
+        };
         let file = |store: &str| {
             let path = text(&format!("ssl.{store}.location"))?;
-            Some(KeyStoreSource::File(path.into(), secret(&format!("ssl.{store}.password"))))
+            Some(KeyStoreSource::File(
+                path.into(),
+                secret(&format!("ssl.{store}.password")),
+            ))
         };
         let chain = text("ssl.keystore.certificate.chain").unwrap_or_default();
         let keys = text("ssl.keystore.key").map(|key| Secret::new(format!("{key}\n{chain}")));
@@ -49,7 +56,9 @@ impl TlsSettings {
         TlsSettings {
             keystore: keys.map(KeyStoreSource::Text).or_else(|| file("keystore")),
             key_password: secret("ssl.key.password"),
-            truststore: trust.map(KeyStoreSource::Text).or_else(|| file("truststore")),
+            truststore: trust
+                .map(KeyStoreSource::Text)
+                .or_else(|| file("truststore")),
             versions: list("ssl.enabled.protocols"),
             suites: list("ssl.cipher.suites"),
             ignores_host: get("ssl.endpoint.identification.algorithm")
@@ -64,14 +73,24 @@ pub fn jaas_options(mut line: &str) -> BTreeMap<String, Secret> {
     let mut options = BTreeMap::new();
     while let Some((before, after)) = line.split_once('=') {
         let after = after.trim_start();
-        let quote = after.chars().next().filter(|first| ['"', '\''].contains(first));
-        let mut chars = after.get(usize::from(quote.is_some())..).unwrap_or_default().chars();
+        let quote = after
+            .chars()
+            .next()
+            .filter(|first| ['"', '\''].contains(first));
+        let mut chars = after
+            .get(usize::from(quote.is_some())..)
+            .unwrap_or_default()
+            .chars();
         let is_end = |next: &char| {
             quote.map_or(next.is_whitespace() || *next == ';', |quote| *next == quote)
         };
         let mut value = String::new();
         while let Some(next) = chars.next().filter(|next| !is_end(next)) {
-            value.extend(if next == '\\' { chars.next() } else { Some(next) });
+            value.extend(if next == '\\' {
+                chars.next()
+            } else {
+                Some(next)
+            });
         }
 
         let name = before.split_whitespace().next_back().unwrap_or_default();

@@ -78,7 +78,9 @@ impl TopicConfig {
     /// `min.insync.replicas` for this number of replicas.
     #[must_use]
     pub fn min_in_sync(&self, replicas: usize) -> usize {
-        let min = self.min_insync_replicas.unwrap_or_else(|| default_min_in_sync(replicas));
+        let min = self
+            .min_insync_replicas
+            .unwrap_or_else(|| default_min_in_sync(replicas));
         usize::try_from(min).unwrap_or_default()
     }
 

@@ -81,7 +81,11 @@ impl TopicConfig {
 
         if config.log.tiering.is_some() {
             check_tiering(broker, &config, overrides).map_err(|(problem, fix)| {
-                ConfigError::Conflict { problem, fix: fix.to_owned(), at: location.clone() }
+                ConfigError::Conflict {
+                    problem,
+                    fix: fix.to_owned(),
+                    at: location.clone(),
+                }
             })?;
         }
 
@@ -113,11 +117,13 @@ fn check_tiering(
             "start all nodes with remote.storage.url",
         ));
     }
-    for (name, total) in
-        [("retention.ms", config.log.retention_ms), ("retention.bytes", config.log.retention_bytes)]
-    {
-        let local =
-            overrides.get(&format!("local.{name}")).and_then(|value| value.parse::<i64>().ok());
+    for (name, total) in [
+        ("retention.ms", config.log.retention_ms),
+        ("retention.bytes", config.log.retention_bytes),
+    ] {
+        let local = overrides
+            .get(&format!("local.{name}"))
+            .and_then(|value| value.parse::<i64>().ok());
         if let Some((local, total)) = local.zip(total)
             // -1 means no local limit, which exceeds any total one. -2 means the same as the total.
             && u64::try_from(local).map_or(local == -1, |limit| limit > total)

@@ -18,7 +18,11 @@ pub(crate) fn validate(
     let value = value.trim();
     let invalid = || ConfigError::Value {
         key: key.name,
-        value: if key.is_sensitive() { "(hidden)".to_owned() } else { value.to_owned() },
+        value: if key.is_sensitive() {
+            "(hidden)".to_owned()
+        } else {
+            value.to_owned()
+        },
         expected: key.describe_valid_values(),
         at: location.clone(),
     };
@@ -51,9 +55,9 @@ pub(crate) fn validate(
         ValidValues::RangeOrDefault(min, max) => {
             normalized == "-1" || in_range(&normalized, min, max)
         }
-        ValidValues::Fraction => {
-            normalized.parse::<f64>().is_ok_and(|fraction| (0.0..=1.0).contains(&fraction))
-        }
+        ValidValues::Fraction => normalized
+            .parse::<f64>()
+            .is_ok_and(|fraction| (0.0..=1.0).contains(&fraction)),
         ValidValues::Positive => normalized.parse::<f64>().is_ok_and(|number| number > 0.0),
         ValidValues::TopicOrEmpty => {
             normalized.is_empty()
@@ -69,12 +73,18 @@ pub(crate) fn validate(
         ValidValues::Protocols => items(&normalized).all(|item| item.split(':').count() == 2),
         ValidValues::Id => {
             (1..=64).contains(&normalized.len())
-                && normalized.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b))
+                && normalized
+                    .bytes()
+                    .all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b))
         }
         ValidValues::Directory => !normalized.is_empty() && items(&normalized).count() == 1,
         ValidValues::Directories => items(&normalized).next().is_some(),
     };
-    if is_valid { Ok(normalized) } else { Err(invalid()) }
+    if is_valid {
+        Ok(normalized)
+    } else {
+        Err(invalid())
+    }
 }
 
 /// Formats a number like Kafka: 0.5, 1.0, 1.0E7.
@@ -90,5 +100,7 @@ fn format_double(number: f64) -> String {
 }
 
 fn in_range(number: &str, min: i64, max: i64) -> bool {
-    number.parse::<i64>().is_ok_and(|number| (min..=max).contains(&number))
+    number
+        .parse::<i64>()
+        .is_ok_and(|number| (min..=max).contains(&number))
 }

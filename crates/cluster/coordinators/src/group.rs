@@ -48,7 +48,10 @@ use std::time::Duration;
 #[derive(Clone, Copy, Debug)]
 enum JoinPhase {
     /// The first rebalance of an empty group waits for more members. `delay` is running now, and may be extended by up to `remaining`.
-    Initial { delay: Duration, remaining: Duration },
+    Initial {
+        delay: Duration,
+        remaining: Duration,
+    },
     /// Members that have not joined are removed.
     Deadline,
 }
@@ -135,17 +138,24 @@ impl Group {
 
     pub(crate) fn has_kafka_members(&self) -> bool {
         self.state != GroupState::Empty
-            || self.managed.as_ref().is_some_and(|managed| !managed.is_empty())
+            || self
+                .managed
+                .as_ref()
+                .is_some_and(|managed| !managed.is_empty())
     }
 
     /// The list of the group's RocketMQ consumers, if it has members other than observers.
     pub(crate) fn active_rocketmq_members(&self) -> Option<&RocketMqMembers> {
-        self.rocketmq_members.as_deref().filter(|member_list| member_list.has_members())
+        self.rocketmq_members
+            .as_deref()
+            .filter(|member_list| member_list.has_members())
     }
 
     /// Whether RocketMQ consumers are members of the group or hold locks in it. Observers do not count.
     pub(crate) fn has_rocketmq_members_or_locks(&self) -> bool {
-        self.rocketmq_members.as_ref().is_some_and(|member_list| !member_list.has_only_observers())
+        self.rocketmq_members
+            .as_ref()
+            .is_some_and(|member_list| !member_list.has_only_observers())
     }
 
     pub(crate) fn uses_consumer_protocol(&self) -> bool {
@@ -160,9 +170,10 @@ impl Group {
         if let Some(managed) = &self.managed {
             return managed.is_subscribed(topic);
         }
-        self.subscribed_topics
-            .as_ref()
-            .map_or_else(|| self.uses_consumer_protocol(), |topics| topics.contains(topic))
+        self.subscribed_topics.as_ref().map_or_else(
+            || self.uses_consumer_protocol(),
+            |topics| topics.contains(topic),
+        )
     }
 
     /// Whether a member is known to subscribe to `topic`, and so will commit offsets for it. A share group commits none. `managed` is set for a group with server-side assignment.
@@ -173,8 +184,12 @@ impl Group {
                     && managed.is_subscribed(topic)
             }
             None => {
-                self.active_rocketmq_members().is_some_and(|list| list.is_subscribed(topic))
-                    || self.subscribed_topics.as_ref().is_some_and(|topics| topics.contains(topic))
+                self.active_rocketmq_members()
+                    .is_some_and(|list| list.is_subscribed(topic))
+                    || self
+                        .subscribed_topics
+                        .as_ref()
+                        .is_some_and(|topics| topics.contains(topic))
             }
         }
     }
@@ -210,7 +225,11 @@ impl Group {
         let member_count = self.members.len();
         self.protocol_type.as_deref() == Some(protocol_type)
             && protocols.iter().any(|protocol| {
-                self.protocol_support.get(&protocol.name).copied().unwrap_or(0) == member_count
+                self.protocol_support
+                    .get(&protocol.name)
+                    .copied()
+                    .unwrap_or(0)
+                    == member_count
             })
     }
 
@@ -269,20 +288,29 @@ impl Group {
         if !member_id.is_empty()
             && let Some(instance_id) = instance_id
         {
-            let current =
-                self.static_members.get(instance_id).ok_or(GroupError::UnknownMemberId)?;
+            let current = self
+                .static_members
+                .get(instance_id)
+                .ok_or(GroupError::UnknownMemberId)?;
             if **current != *member_id {
                 return Err(GroupError::FencedInstanceId);
             }
         }
-        if self.members.contains_key(member_id) { Ok(()) } else { Err(GroupError::UnknownMemberId) }
+        if self.members.contains_key(member_id) {
+            Ok(())
+        } else {
+            Err(GroupError::UnknownMemberId)
+        }
     }
 
     /// Adds a member's protocols to the totals in `protocol_support` and `metadata_bytes`.
     fn add_protocol_support(&mut self, protocols: &[Protocol]) {
         self.metadata_bytes += protocols_size(protocols);
         for protocol in protocols {
-            *self.protocol_support.entry(Arc::clone(&protocol.name)).or_default() += 1;
+            *self
+                .protocol_support
+                .entry(Arc::clone(&protocol.name))
+                .or_default() += 1;
         }
     }
 
@@ -302,7 +330,8 @@ impl Group {
     /// Adds a member and updates the indexes. The member becomes the leader if the group has none.
     fn insert_member(&mut self, member: ClassicMember) {
         if let Some(instance_id) = &member.instance_id {
-            self.static_members.insert(Arc::clone(instance_id), Arc::clone(&member.id));
+            self.static_members
+                .insert(Arc::clone(instance_id), Arc::clone(&member.id));
         }
         self.add_protocol_support(&member.protocols);
         self.awaiting_join += usize::from(member.waiting_join.is_some());
@@ -323,7 +352,10 @@ impl Group {
 
             if let Some(token) = member.waiting_join.take() {
                 self.awaiting_join -= 1;
-                let join_error = JoinError { error, member_id: "".into() };
+                let join_error = JoinError {
+                    error,
+                    member_id: "".into(),
+                };
                 // The member is gone, so the error carries no member id.
                 context.reply(token, GroupReply::Join(Err(join_error)));
             }
@@ -343,7 +375,10 @@ impl Group {
 
     /// Removes a pending member and cancels its timer. Returns whether the member was pending.
     fn remove_pending_member(&mut self, timers: &mut Timers, member_id: &str) -> bool {
-        self.pending_members.remove(member_id).map(|mut timer| timers.cancel(&mut timer)).is_some()
+        self.pending_members
+            .remove(member_id)
+            .map(|mut timer| timers.cancel(&mut timer))
+            .is_some()
     }
 
     /// The session timer of a member, joined or pending.
@@ -364,7 +399,11 @@ impl Group {
 
     /// Cancels every timer, before the group is dropped.
     pub(crate) fn cancel_timers(&mut self, timers: &mut Timers) {
-        for timer in [&mut self.join_timer, &mut self.sync_timer, &mut self.offsets_timer] {
+        for timer in [
+            &mut self.join_timer,
+            &mut self.sync_timer,
+            &mut self.offsets_timer,
+        ] {
             timers.cancel(timer);
         }
         for timer in self.pending_members.values_mut() {
@@ -383,7 +422,10 @@ impl Group {
     ) {
         for member in self.members.values_mut() {
             if let Some(token) = member.waiting_join.take() {
-                let join_error = JoinError { error, member_id: Arc::clone(&member.id) };
+                let join_error = JoinError {
+                    error,
+                    member_id: Arc::clone(&member.id),
+                };
                 replies.push((token, GroupReply::Join(Err(join_error))));
             }
             if let Some(token) = member.waiting_sync.take() {

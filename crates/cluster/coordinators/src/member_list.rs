@@ -95,20 +95,27 @@ impl RocketMqMembers {
     }
 
     pub(crate) fn is_subscribed(&self, topic: &str) -> bool {
-        self.regular_members().flat_map(|(_, filters)| filters).any(|(name, _)| **name == *topic)
+        self.regular_members()
+            .flat_map(|(_, filters)| filters)
+            .any(|(name, _)| **name == *topic)
     }
 
     /// All members and observers, each with the partitions that it reads.
     pub(crate) fn members_and_observers(
         &self,
     ) -> impl ExactSizeIterator<Item = (&Member, &Queues)> {
-        self.members.values().map(|entry| (&entry.member, &entry.queues))
+        self.members
+            .values()
+            .map(|entry| (&entry.member, &entry.queues))
     }
 
     /// The clients with this role, each with its filters.
     pub(crate) fn with_role(&self, role: MemberRole) -> impl Iterator<Item = (&Member, &Filters)> {
         let is_observer = role == MemberRole::Observer;
-        let selected = self.members.values().filter(move |entry| entry.is_observer == is_observer);
+        let selected = self
+            .members
+            .values()
+            .filter(move |entry| entry.is_observer == is_observer);
         selected.map(|entry| (&entry.member, &entry.filters))
     }
 
@@ -124,13 +131,19 @@ impl RocketMqMembers {
 
     /// A number that changes with the set of members.
     pub(crate) fn fingerprint(&self) -> u64 {
-        let ids: Vec<_> = self.regular_members().map(|(member, _)| &member.id).collect();
+        let ids: Vec<_> = self
+            .regular_members()
+            .map(|(member, _)| &member.id)
+            .collect();
         BuildHasherDefault::<DefaultHasher>::new().hash_one(ids)
     }
 
     /// The filters of all members, each once.
     pub(crate) fn filters(&self) -> Filters {
-        let all: BTreeSet<_> = self.regular_members().flat_map(|(_, filters)| filters).collect();
+        let all: BTreeSet<_> = self
+            .regular_members()
+            .flat_map(|(_, filters)| filters)
+            .collect();
         all.into_iter().cloned().collect()
     }
 
@@ -142,14 +155,22 @@ impl RocketMqMembers {
         registration: MemberRegistration,
         records: &mut Records,
     ) -> Result<(), GroupError> {
-        let MemberRegistration { member, queues, mut filters, connection, is_renewal, is_observer } =
-            registration;
+        let MemberRegistration {
+            member,
+            queues,
+            mut filters,
+            connection,
+            is_renewal,
+            is_observer,
+        } = registration;
         let existing = self.members.get(&member.id);
 
         // Ignore a renewal for an old connection that nobody has closed: the member has moved to a newer one.
         if is_renewal
             && existing.is_some_and(|entry| {
-                entry.connection.is_some_and(|last_connection| last_connection != connection)
+                entry
+                    .connection
+                    .is_some_and(|last_connection| last_connection != connection)
             })
         {
             return Ok(());
@@ -160,7 +181,11 @@ impl RocketMqMembers {
         }
 
         let existing = existing.filter(|entry| entry.is_observer == is_observer);
-        let role = if is_observer { MemberRole::Observer } else { MemberRole::Regular };
+        let role = if is_observer {
+            MemberRole::Observer
+        } else {
+            MemberRole::Regular
+        };
         if existing.is_none() && self.with_role(role).count() >= MEMBER_LIST_MEMBERS_MAX {
             return Err(GroupError::GroupMaxSizeReached);
         }
@@ -170,9 +195,13 @@ impl RocketMqMembers {
         if !is_observer
             && existing.is_none_or(|entry| entry.member != member || entry.filters != filters)
         {
-            let others = self.regular_members().filter(|(other, _)| other.id != member.id);
+            let others = self
+                .regular_members()
+                .filter(|(other, _)| other.id != member.id);
             let total_bytes = filters_size(&filters)
-                + others.map(|(_, filters)| filters_size(filters)).sum::<usize>();
+                + others
+                    .map(|(_, filters)| filters_size(filters))
+                    .sum::<usize>();
             if filters_size(&filters) > MEMBER_FILTER_BYTES_MAX
                 || total_bytes > MEMBER_LIST_FILTER_BYTES_MAX
             {
@@ -189,7 +218,14 @@ impl RocketMqMembers {
         let expires_at = now + MEMBER_TTL;
         self.members.insert(
             member.id.clone(),
-            MemberEntry { member, filters, queues, connection, is_observer, expires_at },
+            MemberEntry {
+                member,
+                filters,
+                queues,
+                connection,
+                is_observer,
+                expires_at,
+            },
         );
         Ok(())
     }
@@ -227,8 +263,9 @@ impl RocketMqMembers {
         queues.retain(|queue| {
             let current = self.locks.get(queue);
             let is_holder = current.is_some_and(|lock| lock.holder == *client);
-            let is_free = current
-                .map_or(self.locks.len() < MEMBER_LIST_LOCKS_MAX, |lock| lock.expires_at <= now);
+            let is_free = current.map_or(self.locks.len() < MEMBER_LIST_LOCKS_MAX, |lock| {
+                lock.expires_at <= now
+            });
             if is_holder || is_free {
                 // Only a change of the holder is stored, not a renewal.
                 records.extend(
@@ -236,7 +273,10 @@ impl RocketMqMembers {
                 );
                 self.locks.insert(
                     queue.clone(),
-                    Lock { holder: client.clone(), expires_at: now + LOCK_TTL },
+                    Lock {
+                        holder: client.clone(),
+                        expires_at: now + LOCK_TTL,
+                    },
                 );
             }
             is_holder || is_free
@@ -253,7 +293,11 @@ impl RocketMqMembers {
         records: &mut Records,
     ) {
         for queue in queues {
-            if self.locks.get(&queue).is_some_and(|lock| *lock.holder == *client) {
+            if self
+                .locks
+                .get(&queue)
+                .is_some_and(|lock| *lock.holder == *client)
+            {
                 self.locks.remove(&queue);
                 records.push(entry_tombstone(group, &Entry::Lock(queue)));
             }
@@ -291,7 +335,13 @@ impl RocketMqMembers {
                 );
             }
             (Entry::Lock(queue), Some(value)) => {
-                self.locks.insert(queue, Lock { holder: stored::decode_value(value)?, expires_at });
+                self.locks.insert(
+                    queue,
+                    Lock {
+                        holder: stored::decode_value(value)?,
+                        expires_at,
+                    },
+                );
             }
             (Entry::Member(id), None) => drop(self.members.remove(&id)),
             (Entry::Lock(queue), None) => drop(self.locks.remove(&queue)),
@@ -301,8 +351,12 @@ impl RocketMqMembers {
 
     /// Ends the replay, and counts every member and lock as just renewed.
     pub(crate) fn finish_replay(&mut self, now: Duration) {
-        self.members.values_mut().for_each(|entry| entry.expires_at = now + MEMBER_TTL);
-        self.locks.values_mut().for_each(|lock| lock.expires_at = now + LOCK_TTL);
+        self.members
+            .values_mut()
+            .for_each(|entry| entry.expires_at = now + MEMBER_TTL);
+        self.locks
+            .values_mut()
+            .for_each(|lock| lock.expires_at = now + LOCK_TTL);
     }
 }
 

@@ -36,7 +36,9 @@ impl GroupOffsets {
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, i32, &CommittedOffset)> {
         let topics = self.topics.iter();
         topics.flat_map(|(topic, partitions)| {
-            partitions.iter().map(|(partition, offset)| (&**topic, *partition, offset))
+            partitions
+                .iter()
+                .map(|(partition, offset)| (&**topic, *partition, offset))
         })
     }
 
@@ -45,7 +47,8 @@ impl GroupOffsets {
         match self.topics.get_mut(topic) {
             Some(partitions) => partitions.insert(partition, offset).is_none(),
             None => {
-                self.topics.insert(topic.into(), BTreeMap::from([(partition, offset)]));
+                self.topics
+                    .insert(topic.into(), BTreeMap::from([(partition, offset)]));
                 true
             }
         }
@@ -53,7 +56,9 @@ impl GroupOffsets {
 
     /// Removes an offset. Returns whether there was one.
     pub(crate) fn remove(&mut self, topic: &str, partition: i32) -> bool {
-        let Some(partitions) = self.topics.get_mut(topic) else { return false };
+        let Some(partitions) = self.topics.get_mut(topic) else {
+            return false;
+        };
         let removed = partitions.remove(&partition).is_some();
         if partitions.is_empty() {
             self.topics.remove(topic);
@@ -75,9 +80,16 @@ impl GroupOffsets {
                         .cloned(),
                     is_unstable: false,
                 };
-                let partitions =
-                    requested.partitions.iter().map(|&partition| fetch(partition)).collect();
-                FetchedTopic { topic: requested.topic, topic_id: requested.topic_id, partitions }
+                let partitions = requested
+                    .partitions
+                    .iter()
+                    .map(|&partition| fetch(partition))
+                    .collect();
+                FetchedTopic {
+                    topic: requested.topic,
+                    topic_id: requested.topic_id,
+                    partitions,
+                }
             })
             .collect()
     }
@@ -148,5 +160,8 @@ pub(crate) fn offset_record(
 
 /// The record that removes an offset.
 pub(crate) fn offset_tombstone(group: &str, topic: &str, partition: i32) -> CoordinatorRecord {
-    CoordinatorRecord { key: offset_commit::offset_key(group, topic, partition), value: None }
+    CoordinatorRecord {
+        key: offset_commit::offset_key(group, topic, partition),
+        value: None,
+    }
 }

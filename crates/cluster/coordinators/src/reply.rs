@@ -246,9 +246,10 @@ impl GroupReply {
     #[must_use]
     pub fn into_error(self, error: GroupError) -> Self {
         match self {
-            Self::Join(Ok(joined)) => {
-                Self::Join(Err(JoinError { error, member_id: joined.member_id }))
-            }
+            Self::Join(Ok(joined)) => Self::Join(Err(JoinError {
+                error,
+                member_id: joined.member_id,
+            })),
             Self::Sync(Ok(_)) => Self::Sync(Err(error)),
             Self::Heartbeat(Ok(())) => Self::Heartbeat(Err(error)),
             Self::Leave(Ok(_)) => Self::Leave(Err(error)),

@@ -64,12 +64,14 @@ impl GroupShard {
         topic: &str,
         partition: i32,
     ) -> impl Iterator<Item = (records::Offset, records::LeaderEpoch)> {
-        self.groups.values().filter_map(move |group| match group.offsets.get(topic, partition) {
-            Some(committed) => Some((committed.offset, committed.commit_leader_epoch)),
-            None => group
-                .commits_offsets_for(topic)
-                .then_some((records::Offset::ZERO, records::LeaderEpoch::NONE)),
-        })
+        self.groups
+            .values()
+            .filter_map(move |group| match group.offsets.get(topic, partition) {
+                Some(committed) => Some((committed.offset, committed.commit_leader_epoch)),
+                None => group
+                    .commits_offsets_for(topic)
+                    .then_some((records::Offset::ZERO, records::LeaderEpoch::NONE)),
+            })
     }
 
     /// An empty shard, to replay a log into. Rejects requests until [`GroupShard::finish_loading`] is called.
@@ -131,77 +133,92 @@ impl GroupShard {
             let config = &self.config;
             let timers = &mut self.timers;
             let effects = &mut effects;
-            let context = &mut Context { config, timers, now, wall_time, effects };
+            let context = &mut Context {
+                config,
+                timers,
+                now,
+                wall_time,
+                effects,
+            };
             group.evict_members_after_recovery(context, &*self.cluster.topics());
         }
 
         // The eviction has written a record. A commit could clear it, or put it into a transaction. So reject the commit: its sender is no longer a member.
         if !effects.records.is_empty() && matches!(request, GroupRequest::CommitOffsets(_)) {
-            effects.replies.push((token, request.error_reply(GroupError::UnknownMemberId)));
+            effects
+                .replies
+                .push((token, request.error_reply(GroupError::UnknownMemberId)));
             return effects;
         }
 
-        let reply = match request {
-            GroupRequest::Join(request) => {
-                self.join(now, wall_time, token, request, &mut effects);
-                None
-            }
-            GroupRequest::Sync(request) => {
-                self.sync(now, wall_time, token, request, &mut effects);
-                None
-            }
-            GroupRequest::Heartbeat(request) => {
-                let outcome = self.heartbeat(now, wall_time, &request, &mut effects);
-                Some(GroupReply::Heartbeat(outcome))
-            }
-            GroupRequest::Leave(request) => {
-                Some(GroupReply::Leave(self.leave(now, wall_time, request, &mut effects)))
-            }
-            GroupRequest::Describe { group_id } => {
-                effects.awaits_earlier_appends = true;
-                Some(GroupReply::Describe(self.describe(group_id)))
-            }
-            GroupRequest::List(filter) => {
-                effects.awaits_earlier_appends = true;
-                Some(GroupReply::List(Ok(self.list(&filter))))
-            }
-            GroupRequest::Delete { group_id } => {
-                Some(GroupReply::Delete(self.delete(&group_id, &mut effects)))
-            }
-            GroupRequest::CommitOffsets(request) => {
-                Some(GroupReply::CommitOffsets(self.commit(now, wall_time, &request, &mut effects)))
-            }
-            GroupRequest::FetchOffsets(request) => {
-                effects.awaits_earlier_appends = true;
-                Some(GroupReply::FetchOffsets(self.fetch(request)))
-            }
-            GroupRequest::ManagedHeartbeat(request) => {
-                let outcome = self.managed_heartbeat((now, wall_time), &request, &mut effects);
-                Some(GroupReply::ManagedHeartbeat(outcome))
-            }
-            GroupRequest::DescribeManaged { group_id, kind } => {
-                effects.awaits_earlier_appends = true;
-                Some(GroupReply::DescribeManaged(self.describe_managed(&group_id, kind)))
-            }
-            GroupRequest::ShareTopics { group_id, change } => {
-                effects.awaits_earlier_appends = true;
-                let outcome = self.share_topics((now, wall_time), &group_id, change, &mut effects);
-                Some(GroupReply::ShareTopics(outcome))
-            }
-            GroupRequest::MemberList { group_id, call } => {
-                effects.awaits_earlier_appends = true;
-                Some(GroupReply::MemberList(self.handle_member_list_request(
+        let reply =
+            match request {
+                GroupRequest::Join(request) => {
+                    self.join(now, wall_time, token, request, &mut effects);
+                    None
+                }
+                GroupRequest::Sync(request) => {
+                    self.sync(now, wall_time, token, request, &mut effects);
+                    None
+                }
+                GroupRequest::Heartbeat(request) => {
+                    let outcome = self.heartbeat(now, wall_time, &request, &mut effects);
+                    Some(GroupReply::Heartbeat(outcome))
+                }
+                GroupRequest::Leave(request) => Some(GroupReply::Leave(self.leave(
                     now,
                     wall_time,
-                    &group_id,
-                    *call,
+                    request,
                     &mut effects,
-                )))
-            }
-            GroupRequest::DeleteOffsets(request) => {
-                Some(GroupReply::DeleteOffsets(self.delete_offsets(request, &mut effects)))
-            }
-        };
+                ))),
+                GroupRequest::Describe { group_id } => {
+                    effects.awaits_earlier_appends = true;
+                    Some(GroupReply::Describe(self.describe(group_id)))
+                }
+                GroupRequest::List(filter) => {
+                    effects.awaits_earlier_appends = true;
+                    Some(GroupReply::List(Ok(self.list(&filter))))
+                }
+                GroupRequest::Delete { group_id } => {
+                    Some(GroupReply::Delete(self.delete(&group_id, &mut effects)))
+                }
+                GroupRequest::CommitOffsets(request) => Some(GroupReply::CommitOffsets(
+                    self.commit(now, wall_time, &request, &mut effects),
+                )),
+                GroupRequest::FetchOffsets(request) => {
+                    effects.awaits_earlier_appends = true;
+                    Some(GroupReply::FetchOffsets(self.fetch(request)))
+                }
+                GroupRequest::ManagedHeartbeat(request) => {
+                    let outcome = self.managed_heartbeat((now, wall_time), &request, &mut effects);
+                    Some(GroupReply::ManagedHeartbeat(outcome))
+                }
+                GroupRequest::DescribeManaged { group_id, kind } => {
+                    effects.awaits_earlier_appends = true;
+                    Some(GroupReply::DescribeManaged(
+                        self.describe_managed(&group_id, kind),
+                    ))
+                }
+                GroupRequest::ShareTopics { group_id, change } => {
+                    effects.awaits_earlier_appends = true;
+                    let outcome =
+                        self.share_topics((now, wall_time), &group_id, change, &mut effects);
+                    Some(GroupReply::ShareTopics(outcome))
+                }
+                GroupRequest::MemberList { group_id, call } => {
+                    effects.awaits_earlier_appends = true;
+                    Some(GroupReply::MemberList(self.handle_member_list_request(
+                        now,
+                        wall_time,
+                        &group_id,
+                        *call,
+                        &mut effects,
+                    )))
+                }
+                GroupRequest::DeleteOffsets(request) => Some(GroupReply::DeleteOffsets(
+                    self.delete_offsets(request, &mut effects),
+                )),
+            };
         effects.replies.extend(reply.map(|reply| (token, reply)));
         effects
     }
@@ -220,7 +237,9 @@ impl GroupShard {
         effects.records.append(&mut self.pending_tombstones);
         let mut bytes = 0;
         while bytes < self.config.records_bytes_max {
-            let Some(key) = self.timers.pop(now) else { break };
+            let Some(key) = self.timers.pop(now) else {
+                break;
+            };
             let records_before = effects.records.len();
             self.dispatch_timer(
                 now,
@@ -254,10 +273,18 @@ impl GroupShard {
             return self.sweep_member_list(&group_id, now, key, effects);
         }
 
-        let Some(group) = self.groups.get_mut(&group_id) else { return };
+        let Some(group) = self.groups.get_mut(&group_id) else {
+            return;
+        };
         let config = &self.config;
         let timers = &mut self.timers;
-        let context = &mut Context { config, timers, now, wall_time, effects };
+        let context = &mut Context {
+            config,
+            timers,
+            now,
+            wall_time,
+            effects,
+        };
         if let Some(managed) = &mut group.managed
             && let TimerKey::Session { member, .. } | TimerKey::Rebalance { member, .. } = &key
         {

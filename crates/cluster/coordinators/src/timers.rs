@@ -45,7 +45,10 @@ pub(crate) struct Timers<K = TimerKey> {
 
 impl<K> Default for Timers<K> {
     fn default() -> Self {
-        Self { entries: Deadlines::default(), sequence: 0 }
+        Self {
+            entries: Deadlines::default(),
+            sequence: 0,
+        }
     }
 }
 

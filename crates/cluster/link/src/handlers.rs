@@ -61,10 +61,16 @@ impl Handlers {
         let server = Arc::downgrade(server);
         let start = move |request: Box<dyn Any>, validity| {
             let future = handler(server.upgrade()?, *request.downcast().ok()?, validity);
-            Some(Box::pin(future.map(|response| Box::new(response) as Box<dyn AnyResponse>))
-                as HandlerFuture)
+            Some(
+                Box::pin(future.map(|response| Box::new(response) as Box<dyn AnyResponse>))
+                    as HandlerFuture,
+            )
         };
-        self.insert(&Handler { name: R::NAME, decode: decode::<R>, start: Arc::new(start) });
+        self.insert(&Handler {
+            name: R::NAME,
+            decode: decode::<R>,
+            start: Arc::new(start),
+        });
     }
 
     /// Adds a handler to the table. Panics if another one has a name with the same hash.
@@ -95,7 +101,9 @@ impl Handlers {
         kind: MessageKind,
         bytes: &[u8],
     ) -> Result<Box<dyn AnyRequest>, Rejection> {
-        self.with_handler(kind, |handler| (handler.decode)(bytes).ok_or(Rejection::Unsupported))
+        self.with_handler(kind, |handler| {
+            (handler.decode)(bytes).ok_or(Rejection::Unsupported)
+        })
     }
 
     /// Calls the request's handler, and returns its future. Fails with `NotReady` if the handler's server is gone.

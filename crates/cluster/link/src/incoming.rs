@@ -66,8 +66,10 @@ impl Link {
         // The quorum's connections replace none. A node of another cluster may have the same id,
         // and Raft's terms order their messages.
         if !hello.class.is_quorum_traffic() {
-            let previous =
-                self.incoming.lock().insert((incoming.sender, hello.class), replaced.clone());
+            let previous = self
+                .incoming
+                .lock()
+                .insert((incoming.sender, hello.class), replaced.clone());
             previous.inspect(|previous| previous.notify_one());
         }
 
@@ -150,7 +152,10 @@ impl IncomingConnection<'_> {
                     }
                 },
                 DialerFrame::Cancel(id) => {
-                    _ = self.running_handlers.remove(&id).inspect(AbortHandle::abort);
+                    _ = self
+                        .running_handlers
+                        .remove(&id)
+                        .inspect(AbortHandle::abort);
                 }
                 DialerFrame::Signal(kind) => {
                     let new_reader = || self.link.handlers.signal_reader(kind, self.sender);
@@ -179,9 +184,16 @@ impl IncomingConnection<'_> {
         // The sender has converted its deadline to this node's clock.
         let since_start = Duration::from_millis(header.deadline_ms.try_into().unwrap_or(0));
         let deadline = self.link.clock_origin.later_by(since_start);
-        let validity = Validity { sender: self.sender, epoch: header.epoch, deadline };
+        let validity = Validity {
+            sender: self.sender,
+            epoch: header.epoch,
+            deadline,
+        };
         self.link.check(&validity)?;
-        Ok((self.link.handlers.start_handler(request, validity)?, validity))
+        Ok((
+            self.link.handlers.start_handler(request, validity)?,
+            validity,
+        ))
     }
 
     /// Runs a request's handler in a task of its own, until it finishes, its deadline passes, or its sender is fenced. The outcome goes to the connection's loop.
@@ -212,9 +224,13 @@ impl IncomingConnection<'_> {
         event: AcceptorEvent,
         response: Option<&dyn AnyResponse>,
     ) -> io::Result<()> {
-        let head = AcceptorFrame { clock_ms: now_ms(self.link.clock_origin), event };
-        self.socket
-            .push_frame(&head, |bytes| response.map_or(Ok(()), |response| response.encode(bytes)))
+        let head = AcceptorFrame {
+            clock_ms: now_ms(self.link.clock_origin),
+            event,
+        };
+        self.socket.push_frame(&head, |bytes| {
+            response.map_or(Ok(()), |response| response.encode(bytes))
+        })
     }
 }
 

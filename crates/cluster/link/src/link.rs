@@ -60,9 +60,10 @@ impl UntypedResponse {
     /// Converts the response to the type that request `R` expects: a local one by a downcast, one from another node by decoding. If that fails, the handler has still run, so the outcome is unknown.
     fn into_typed<R: Request>(self) -> Result<R::Response, CallError> {
         let response = match self {
-            UntypedResponse::Local(response) => {
-                (response as Box<dyn Any>).downcast().ok().map(|boxed| *boxed)
-            }
+            UntypedResponse::Local(response) => (response as Box<dyn Any>)
+                .downcast()
+                .ok()
+                .map(|boxed| *boxed),
             UntypedResponse::Encoded(bytes) => postcard::from_bytes(&bytes).ok(),
         };
         response.ok_or(CallError::OutcomeUnknown(FailureCause::Malformed))
@@ -108,7 +109,8 @@ impl Link {
         name: &str,
         new_reader: impl Fn(NodeId) -> Option<SignalReader> + Send + Sync + 'static,
     ) {
-        self.handlers.add_receiver(MessageKind::from_name(name), &(Arc::new(new_reader) as _));
+        self.handlers
+            .add_receiver(MessageKind::from_name(name), &(Arc::new(new_reader) as _));
     }
 
     /// Declares that all handlers are there. Until then, an unknown request is worth a retry.
@@ -119,7 +121,9 @@ impl Link {
     /// This node's epoch, as far as it knows.
     #[must_use]
     pub fn epoch(&self) -> NodeEpoch {
-        self.node.map(|node| self.membership.epoch(node)).unwrap_or_default()
+        self.node
+            .map(|node| self.membership.epoch(node))
+            .unwrap_or_default()
     }
 
     /// The validity of a request that arrives at this node now, and may take so long.
@@ -132,7 +136,11 @@ impl Link {
     #[must_use]
     pub fn validity_in(&self, epoch: NodeEpoch, timeout: Duration) -> Validity {
         let sender = self.node.unwrap_or_default();
-        Validity { sender, epoch: Some(epoch), deadline: Deadline::after(timeout) }
+        Validity {
+            sender,
+            epoch: Some(epoch),
+            deadline: Deadline::after(timeout),
+        }
     }
 
     /// Fails once a request with this validity may no longer take effect.
@@ -172,9 +180,13 @@ impl Link {
             // Only in a simulation: send the request twice, as if the first response were lost.
             drop(Box::pin(self.send_untyped(to, request, validity)).await);
             let repeated = Box::pin(self.send_untyped(to, request, validity)).await;
-            return repeated.map_err(CallError::after_unknown_outcome)?.into_typed::<R>();
+            return repeated
+                .map_err(CallError::after_unknown_outcome)?
+                .into_typed::<R>();
         }
-        self.send_untyped(to, request, validity).await?.into_typed::<R>()
+        self.send_untyped(to, request, validity)
+            .await?
+            .into_typed::<R>()
     }
 
     /// Sends a request over the connection to node `to`, or runs its handler directly if that is this node. Fails first if its deadline has passed, or if it is a write and this node has been fenced.
@@ -187,13 +199,20 @@ impl Link {
         let validity = validity.for_effect(request.effect());
         self.check(&validity).map_err(CallError::Rejected)?;
         if Some(to) != self.node {
-            let connection =
-                self.get_or_connect((to, request.class())).map_err(CallError::NotSent)?;
-            return connection.call(request, validity).await.map(UntypedResponse::Encoded);
+            let connection = self
+                .get_or_connect((to, request.class()))
+                .map_err(CallError::NotSent)?;
+            return connection
+                .call(request, validity)
+                .await
+                .map(UntypedResponse::Encoded);
         }
 
         let future = self.handlers.start_handler(request.duplicate(), validity);
-        match self.run_while_valid(future.map_err(CallError::Rejected)?, &validity).await {
+        match self
+            .run_while_valid(future.map_err(CallError::Rejected)?, &validity)
+            .await
+        {
             Ok(response) => Ok(UntypedResponse::Local(response)),
             Err(rejection) => Err(CallError::OutcomeUnknown(FailureCause::Aborted(rejection))),
         }
@@ -247,7 +266,11 @@ impl Link {
     ) -> Option<usize> {
         let payload = postcard::to_stdvec(signal).ok()?;
         let connection = self.get_or_connect((to, TrafficClass::Data)).ok()?;
-        connection.queue_signal(const { MessageKind::from_name(S::NAME) }, payload, backlog_max)
+        connection.queue_signal(
+            const { MessageKind::from_name(S::NAME) },
+            payload,
+            backlog_max,
+        )
     }
 
     /// Returns when the connection to a node is lost. Opens one if there is none.
@@ -300,7 +323,10 @@ impl Link {
     /// The open connection to a node for a traffic class, or a new one that connects in the background. Fails if the node has no known address, or if this node is stopping.
     fn get_or_connect(&self, route: Route) -> Result<Arc<OutgoingConnection>, FailureCause> {
         let find_open = |connections: &BTreeMap<Route, Arc<OutgoingConnection>>| {
-            connections.get(&route).filter(|connection| !connection.is_closed()).cloned()
+            connections
+                .get(&route)
+                .filter(|connection| !connection.is_closed())
+                .cloned()
         };
         if let Some(connection) = self.outgoing.lock().as_ref().and_then(find_open) {
             return Ok(connection);
@@ -308,7 +334,10 @@ impl Link {
 
         let (node, class) = route;
         let no_address = || FailureCause::Unreachable(format!("node {node} has no known address"));
-        let address = self.membership.address(node, class).ok_or_else(no_address)?;
+        let address = self
+            .membership
+            .address(node, class)
+            .ok_or_else(no_address)?;
         let hello = self.hello(Some(node), class);
 
         let mut connections = self.outgoing.lock();
@@ -322,12 +351,19 @@ impl Link {
 
         let env = self.env.clone();
         let running = connection.clone();
-        self.env.supervisor.spawn(async move { running.run(&env, &hello).await });
+        self.env
+            .supervisor
+            .spawn(async move { running.run(&env, &hello).await });
         Ok(connection)
     }
 
     fn hello(&self, to: Option<NodeId>, class: TrafficClass) -> Hello {
-        Hello { from: self.node, to, cluster_id: self.membership.cluster_id(), class }
+        Hello {
+            from: self.node,
+            to,
+            cluster_id: self.membership.cluster_id(),
+            class,
+        }
     }
 }
 
@@ -343,6 +379,8 @@ impl Drop for Link {
 
 impl std::fmt::Debug for Link {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Link").field("node", &self.node).finish_non_exhaustive()
+        f.debug_struct("Link")
+            .field("node", &self.node)
+            .finish_non_exhaustive()
     }
 }

@@ -104,7 +104,11 @@ impl Drop for CancelOnDrop<'_> {
     /// Forgets the caller, and tells the other node to cancel the request if it was sent. One that is still queued is skipped later.
     fn drop(&mut self) {
         let mut state = self.connection.state.lock();
-        if state.callers.remove(&self.id).is_some_and(|caller| caller.sent_ms.is_some()) {
+        if state
+            .callers
+            .remove(&self.id)
+            .is_some_and(|caller| caller.sent_ms.is_some())
+        {
             state.queue.push_back(QueuedFrame::Cancel(self.id));
             self.connection.queued.notify_one();
         }
@@ -128,7 +132,9 @@ impl OutgoingConnection {
     pub(crate) async fn call(&self, request: &dyn AnyRequest, validity: Validity) -> Outcome {
         let mut payload = encode(request)?;
         // A request that is larger than the queue takes all of its space.
-        let len = u32::try_from(payload.len()).unwrap_or(u32::MAX).min(QUEUED_BYTES_MAX);
+        let len = u32::try_from(payload.len())
+            .unwrap_or(u32::MAX)
+            .min(QUEUED_BYTES_MAX);
         let space = if let Ok(space) = self.free_bytes.clone().try_acquire_many_owned(len) {
             space
         } else {
@@ -148,7 +154,13 @@ impl OutgoingConnection {
             }
             state.next_id += 1;
             let id = state.next_id;
-            state.callers.insert(id, WaitingCaller { outcome: sender, sent_ms: None });
+            state.callers.insert(
+                id,
+                WaitingCaller {
+                    outcome: sender,
+                    sent_ms: None,
+                },
+            );
             let kind = request.kind();
             state.queue.push_back(QueuedFrame::Request {
                 id,
@@ -161,8 +173,13 @@ impl OutgoingConnection {
         };
         self.queued.notify_one();
 
-        let _cancel = CancelOnDrop { connection: self, id };
-        outcome.await.unwrap_or(Err(CallError::OutcomeUnknown(FailureCause::TimedOut)))
+        let _cancel = CancelOnDrop {
+            connection: self,
+            id,
+        };
+        outcome
+            .await
+            .unwrap_or(Err(CallError::OutcomeUnknown(FailureCause::TimedOut)))
     }
 
     /// Queues a signal (a message without a response), unless the connection is closed, or more than `backlog_max` bytes of signals would then wait. Returns how many bytes wait, or `None` if the signal is dropped.
@@ -203,7 +220,10 @@ impl OutgoingConnection {
         }
         let ended = std::mem::replace(
             &mut *state,
-            State { close_cause: Some(cause.clone()), ..State::default() },
+            State {
+                close_cause: Some(cause.clone()),
+                ..State::default()
+            },
         );
         self.is_closed.store(true, Ordering::Release);
         drop(state);
@@ -226,7 +246,9 @@ impl OutgoingConnection {
                 Ok(stream) => stream,
                 Err(cause) => return cause,
             };
-            let Err(error) = self.exchange(&mut stream, hello.class.silence_timeout()).await;
+            let Err(error) = self
+                .exchange(&mut stream, hello.class.silence_timeout())
+                .await;
             FailureCause::Unreachable(format!(
                 "the connection to {} has ended: {error}",
                 self.address
@@ -247,9 +269,10 @@ impl OutgoingConnection {
         let timed_out = || FailureCause::Unreachable(format!("{address} accepts no connection"));
 
         opened.ok_or_else(timed_out)?.map_err(|error| match error {
-            ClientError::Connect { kind: ErrorKind::ConnectionRefused, .. } => {
-                FailureCause::NoListener(error.to_string())
-            }
+            ClientError::Connect {
+                kind: ErrorKind::ConnectionRefused,
+                ..
+            } => FailureCause::NoListener(error.to_string()),
             // Release 1.0.0 and older ones respond with this error to any message that they do not know.
             _ if error.code() == Some(ErrorCode::InvalidRequest) => {
                 FailureCause::OldRelease(address.clone())
@@ -308,16 +331,31 @@ impl OutgoingConnection {
     /// Moves queued frames to the socket's write buffer until that is full, and converts each request's deadline to the other node's clock. Returns whether the socket has anything to write.
     fn fill_socket(&self, socket: &mut Socket<'_>, clock_offset: ClockOffset) -> io::Result<bool> {
         // A deadline needs a reading of the other node's clock, which its first frame brings.
-        let Some(offset_ms) = clock_offset.to_peer_clock(0) else { return Ok(false) };
+        let Some(offset_ms) = clock_offset.to_peer_clock(0) else {
+            return Ok(false);
+        };
 
         let now_ms = now_ms(self.clock_origin);
         while socket.has_capacity() {
-            let Some(queued) = self.next_to_send(now_ms) else { break };
+            let Some(queued) = self.next_to_send(now_ms) else {
+                break;
+            };
             let (head, payload) = match queued {
-                QueuedFrame::Request { id, kind, validity, payload, .. } => {
+                QueuedFrame::Request {
+                    id,
+                    kind,
+                    validity,
+                    payload,
+                    ..
+                } => {
                     let deadline_ms =
                         ms_since(self.clock_origin, validity.deadline).saturating_add(offset_ms);
-                    let header = RequestHeader { id, kind, epoch: validity.epoch, deadline_ms };
+                    let header = RequestHeader {
+                        id,
+                        kind,
+                        epoch: validity.epoch,
+                        deadline_ms,
+                    };
                     (DialerFrame::Request(header), payload)
                 }
                 QueuedFrame::Cancel(id) => (DialerFrame::Cancel(id), Vec::new()),
@@ -365,12 +403,17 @@ impl OutgoingConnection {
                 AcceptorEvent::ConnectionRejected(reason) => return Err(io::Error::other(reason)),
                 AcceptorEvent::Response(id) => (id, Ok(frame.slice_ref(payload))),
                 AcceptorEvent::Rejected(id, rejection) => (id, Err(CallError::Rejected(rejection))),
-                AcceptorEvent::Aborted(id, rejection) => {
-                    (id, Err(CallError::OutcomeUnknown(FailureCause::Aborted(rejection))))
-                }
+                AcceptorEvent::Aborted(id, rejection) => (
+                    id,
+                    Err(CallError::OutcomeUnknown(FailureCause::Aborted(rejection))),
+                ),
             };
             let caller = self.state.lock().callers.remove(&id);
-            if let Some(WaitingCaller { outcome: sender, sent_ms: Some(sent_ms) }) = caller {
+            if let Some(WaitingCaller {
+                outcome: sender,
+                sent_ms: Some(sent_ms),
+            }) = caller
+            {
                 clock_offset.apply_upper_bound(clock_ms, sent_ms);
                 // The caller may have left.
                 let _ = sender.send(outcome);
@@ -382,6 +425,8 @@ impl OutgoingConnection {
 
 fn encode(request: &dyn AnyRequest) -> Result<Vec<u8>, CallError> {
     let mut payload = Vec::with_capacity(REQUEST_BYTES_USUAL);
-    request.encode(&mut payload).map_err(|_| CallError::NotSent(FailureCause::Malformed))?;
+    request
+        .encode(&mut payload)
+        .map_err(|_| CallError::NotSent(FailureCause::Malformed))?;
     Ok(payload)
 }

@@ -28,7 +28,10 @@ impl FrameReader {
     /// A reader that fails on a frame with more than `len_max` bytes.
     #[must_use]
     pub fn with_limit(len_max: usize) -> FrameReader {
-        FrameReader { buffer: BytesMut::new(), len_max }
+        FrameReader {
+            buffer: BytesMut::new(),
+            len_max,
+        }
     }
 
     /// Reads from the socket until a whole frame has arrived, and returns it without its length.
@@ -52,8 +55,9 @@ impl FrameReader {
         stream: &mut Stream,
     ) -> Poll<io::Result<()>> {
         ready!(stream.poll_readable(context))?;
-        let missing =
-            self.next_len().map_or(READ_BYTES_MIN, |len| LEN_BYTES + len - self.buffer.len());
+        let missing = self
+            .next_len()
+            .map_or(READ_BYTES_MIN, |len| LEN_BYTES + len - self.buffer.len());
         self.buffer.reserve(missing.min(READ_BYTES_MAX));
         match ready!(pin!(stream.read_buf(&mut self.buffer)).poll(context))? {
             0 => Poll::Ready(Err(ErrorKind::UnexpectedEof.into())),
@@ -63,7 +67,9 @@ impl FrameReader {
 
     /// Removes the next frame from the buffer, and returns it without its length prefix. `None` until all of it has arrived. Fails if it declares more than `len_max` bytes.
     pub fn take_frame(&mut self) -> io::Result<Option<Bytes>> {
-        let Some(len) = self.next_len() else { return Ok(None) };
+        let Some(len) = self.next_len() else {
+            return Ok(None);
+        };
         if len > self.len_max {
             return Err(ErrorKind::InvalidData.into());
         }

@@ -54,12 +54,20 @@ impl Request for Append {
     type Response = usize;
 
     fn effect(&self) -> Effect {
-        if self.is_conditional { Effect::Conditional } else { Effect::Write }
+        if self.is_conditional {
+            Effect::Conditional
+        } else {
+            Effect::Write
+        }
     }
 }
 
 fn append(text: &str) -> Append {
-    Append { text: text.to_owned(), wait: Duration::ZERO, is_conditional: false }
+    Append {
+        text: text.to_owned(),
+        wait: Duration::ZERO,
+        is_conditional: false,
+    }
 }
 
 /// An [`Append`] of a later release, with a condition.
@@ -136,12 +144,22 @@ impl Pair {
                 env::spawn(accept(link.clone(), stream, hold.take(), *code.lock()));
             }
         });
-        Pair { caller, server, server_metadata, log, is_held, answer }
+        Pair {
+            caller,
+            server,
+            server_metadata,
+            log,
+            is_held,
+            answer,
+        }
     }
 
     /// Opens the connection, and holds back what follows.
     async fn hold(&self) {
-        self.caller.call(SERVER, &append("first"), SECOND).await.unwrap();
+        self.caller
+            .call(SERVER, &append("first"), SECOND)
+            .await
+            .unwrap();
         self.is_held.send_replace(true);
     }
 
@@ -167,9 +185,19 @@ async fn accept(
     stream.read_exact(&mut request).await.unwrap();
     let mut request = request.into();
     frame::decode_request_header(&mut request).unwrap();
-    let hello = Hello::decode(&EnvelopeRequest::decode_exact(request, 0).unwrap().request_data);
-    let response = EnvelopeResponse { error_code: code.number(), ..Default::default() };
-    let response = frame::encode_response(0, 0, &response).unwrap().to_bytes().unwrap();
+    let hello = Hello::decode(
+        &EnvelopeRequest::decode_exact(request, 0)
+            .unwrap()
+            .request_data,
+    );
+    let response = EnvelopeResponse {
+        error_code: code.number(),
+        ..Default::default()
+    };
+    let response = frame::encode_response(0, 0, &response)
+        .unwrap()
+        .to_bytes()
+        .unwrap();
     stream.write_all(&response).await.unwrap();
 
     let (near, far) = tokio::io::duplex(1 << 16);
@@ -187,13 +215,18 @@ async fn accept(
         }
         _ = to_link.shutdown().await;
     });
-    _ = link.accept(&mut Stream::Simulated(far), &hello.unwrap()).await;
+    _ = link
+        .accept(&mut Stream::Simulated(far), &hello.unwrap())
+        .await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_slow_request_holds_up_no_other() {
     let pair = Pair::new().await;
-    let slow = Append { wait: 20 * SECOND, ..append("slow") };
+    let slow = Append {
+        wait: 20 * SECOND,
+        ..append("slow")
+    };
     let large = append(&"x".repeat(20 << 20));
     let quick = append("quick");
     let outcomes = tokio::join!(
@@ -210,7 +243,10 @@ async fn a_request_that_is_held_beyond_its_deadline_changes_nothing() {
     pair.hold().await;
     let late = append("late");
     // The caller is frozen, so it neither times out nor cancels.
-    let mut calling = Box::pin(pair.caller.send(SERVER, &late, pair.caller.validity(SECOND)));
+    let mut calling = Box::pin(
+        pair.caller
+            .send(SERVER, &late, pair.caller.validity(SECOND)),
+    );
     assert_eq!(timeout(2 * SECOND, &mut calling).await, None);
 
     pair.release().await;
@@ -223,7 +259,10 @@ async fn a_write_of_an_ended_epoch_changes_nothing_after_the_next_admission() {
     let pair = Pair::new().await;
     pair.hold().await;
     let late = append("late");
-    let release = Append { is_conditional: true, ..append("release") };
+    let release = Append {
+        is_conditional: true,
+        ..append("release")
+    };
     let outcomes = tokio::join!(
         pair.caller.call(SERVER, &late, 60 * SECOND),
         pair.caller.call(SERVER, &release, 60 * SECOND),
@@ -233,21 +272,29 @@ async fn a_write_of_an_ended_epoch_changes_nothing_after_the_next_admission() {
             pair.release().await;
         }
     );
-    assert_eq!(outcomes, (Err(CallError::Rejected(Rejection::StaleEpoch)), Ok(2), ()));
+    assert_eq!(
+        outcomes,
+        (Err(CallError::Rejected(Rejection::StaleEpoch)), Ok(2), ())
+    );
     assert_eq!(*pair.log.lock(), ["first", "release"]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_handler_takes_no_step_after_the_epoch_of_its_sender() {
     let pair = Pair::new().await;
-    let slow = Append { wait: 2 * SECOND, ..append("late") };
+    let slow = Append {
+        wait: 2 * SECOND,
+        ..append("late")
+    };
     let (outcome, ()) = tokio::join!(pair.caller.call(SERVER, &slow, 60 * SECOND), async {
         sleep(SECOND).await;
         pair.set_epoch(NodeEpoch::default().ended());
     });
     assert_eq!(
         outcome,
-        Err(CallError::OutcomeUnknown(FailureCause::Aborted(Rejection::StaleEpoch)))
+        Err(CallError::OutcomeUnknown(FailureCause::Aborted(
+            Rejection::StaleEpoch
+        )))
     );
     assert!(pair.log.lock().is_empty());
 }
@@ -256,10 +303,21 @@ async fn a_handler_takes_no_step_after_the_epoch_of_its_sender() {
 async fn a_call_to_the_own_node_is_checked_too() {
     let pair = Pair::new().await;
     let validity = pair.server.validity(SECOND);
-    assert_eq!(pair.server.call_with(SERVER, &append("first"), validity).await, Ok(1));
+    assert_eq!(
+        pair.server
+            .call_with(SERVER, &append("first"), validity)
+            .await,
+        Ok(1)
+    );
 
-    pair.server_metadata.epochs.lock().insert(SERVER, NodeEpoch::default().next());
-    let outcome = pair.server.call_with(SERVER, &append("late"), validity).await;
+    pair.server_metadata
+        .epochs
+        .lock()
+        .insert(SERVER, NodeEpoch::default().next());
+    let outcome = pair
+        .server
+        .call_with(SERVER, &append("late"), validity)
+        .await;
     assert_eq!(outcome, Err(CallError::Rejected(Rejection::StaleEpoch)));
 }
 
@@ -269,11 +327,17 @@ async fn a_request_on_a_silent_connection_does_not_arrive_after_its_retry() {
     pair.hold().await;
     let outcome = pair.caller.call(SERVER, &append("late"), 60 * SECOND).await;
     assert!(
-        matches!(outcome, Err(CallError::OutcomeUnknown(FailureCause::Unreachable(_)))),
+        matches!(
+            outcome,
+            Err(CallError::OutcomeUnknown(FailureCause::Unreachable(_)))
+        ),
         "{outcome:?}"
     );
 
-    assert_eq!(pair.caller.call(SERVER, &append("retry"), SECOND).await, Ok(2));
+    assert_eq!(
+        pair.caller.call(SERVER, &append("retry"), SECOND).await,
+        Ok(2)
+    );
     pair.release().await;
     assert_eq!(*pair.log.lock(), ["first", "retry"]);
 }
@@ -281,8 +345,14 @@ async fn a_request_on_a_silent_connection_does_not_arrive_after_its_retry() {
 #[tokio::test(start_paused = true)]
 async fn a_caller_that_leaves_cancels_its_request() {
     let pair = Pair::new().await;
-    let slow = Append { wait: 2 * SECOND, ..append("late") };
-    assert_eq!(timeout(SECOND, pair.caller.call(SERVER, &slow, 60 * SECOND)).await, None);
+    let slow = Append {
+        wait: 2 * SECOND,
+        ..append("late")
+    };
+    assert_eq!(
+        timeout(SECOND, pair.caller.call(SERVER, &slow, 60 * SECOND)).await,
+        None
+    );
     sleep(5 * SECOND).await;
     assert!(pair.log.lock().is_empty());
 }
@@ -291,11 +361,20 @@ async fn a_caller_that_leaves_cancels_its_request() {
 async fn a_node_rejects_a_request_or_a_condition_that_it_does_not_know() {
     let pair = Pair::new().await;
     let rejected = |rejection| Err(CallError::Rejected(rejection));
-    assert_eq!(pair.caller.call(SERVER, &Unserved, SECOND).await, rejected(Rejection::NotReady));
+    assert_eq!(
+        pair.caller.call(SERVER, &Unserved, SECOND).await,
+        rejected(Rejection::NotReady)
+    );
     pair.server.complete_handlers();
-    assert_eq!(pair.caller.call(SERVER, &Unserved, SECOND).await, rejected(Rejection::Unsupported));
+    assert_eq!(
+        pair.caller.call(SERVER, &Unserved, SECOND).await,
+        rejected(Rejection::Unsupported)
+    );
 
-    let outcome = pair.caller.call(SERVER, &AppendIfEmpty(append("new"), true), SECOND).await;
+    let outcome = pair
+        .caller
+        .call(SERVER, &AppendIfEmpty(append("new"), true), SECOND)
+        .await;
     assert_eq!(outcome, Err(CallError::Rejected(Rejection::Unsupported)));
     assert!(pair.log.lock().is_empty());
 }
@@ -303,16 +382,30 @@ async fn a_node_rejects_a_request_or_a_condition_that_it_does_not_know() {
 #[tokio::test(start_paused = true)]
 async fn a_call_that_finds_no_member_is_not_sent() {
     let pair = Pair::new().await;
-    let call = async |node| pair.caller.call(node, &append("x"), SECOND).await.unwrap_err();
-    assert!(matches!(call(NodeId(3)).await, CallError::NotSent(FailureCause::NoListener(_))));
+    let call = async |node| {
+        pair.caller
+            .call(node, &append("x"), SECOND)
+            .await
+            .unwrap_err()
+    };
+    assert!(matches!(
+        call(NodeId(3)).await,
+        CallError::NotSent(FailureCause::NoListener(_))
+    ));
 
     "other".clone_into(&mut pair.server_metadata.cluster_id.lock());
     let error = call(SERVER).await;
-    assert!(error.is_without_effect() && error.to_string().contains("another cluster"), "{error}");
+    assert!(
+        error.is_without_effect() && error.to_string().contains("another cluster"),
+        "{error}"
+    );
 
     *pair.answer.lock() = ErrorCode::InvalidRequest;
     let error = call(SERVER).await;
-    assert!(error.is_without_effect() && error.to_string().contains("Stop all nodes"), "{error}");
+    assert!(
+        error.is_without_effect() && error.to_string().contains("Stop all nodes"),
+        "{error}"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -322,7 +415,10 @@ async fn signals_arrive_in_order_and_have_a_limit() {
     pair.server.receive_signals(Note::NAME, move |sender| {
         let log = log.clone();
         Some(Box::new(move |bytes| {
-            log.lock().push(format!("{sender}: {}", postcard::from_bytes::<&str>(bytes).unwrap()));
+            log.lock().push(format!(
+                "{sender}: {}",
+                postcard::from_bytes::<&str>(bytes).unwrap()
+            ));
         }))
     });
 
@@ -331,7 +427,11 @@ async fn signals_arrive_in_order_and_have_a_limit() {
     assert_eq!(backlogs, [Some(2), Some(4), None]);
     // The connection outlasts the limit on silence, although no response is due.
     assert_eq!(
-        timeout(10 * SECOND, pair.caller.disconnected(SERVER, TrafficClass::Data)).await,
+        timeout(
+            10 * SECOND,
+            pair.caller.disconnected(SERVER, TrafficClass::Data)
+        )
+        .await,
         None
     );
     assert_eq!(*pair.log.lock(), ["1: a", "1: b"]);
@@ -342,7 +442,12 @@ async fn random_frames_end_only_their_connection() {
     let pair = Pair::new().await;
     let random = Sim::new(2).env().random;
     let class = TrafficClass::Background;
-    let hello = Hello { from: Some(CALLER), to: Some(SERVER), cluster_id: String::new(), class };
+    let hello = Hello {
+        from: Some(CALLER),
+        to: Some(SERVER),
+        cluster_id: String::new(),
+        class,
+    };
     for len in (0..2_000).map(|round| round % 40) {
         let mut frame = vec![0; len];
         random.fill(&mut frame);
@@ -353,9 +458,17 @@ async fn random_frames_end_only_their_connection() {
         near.write_u32(u32::try_from(len).unwrap()).await.unwrap();
         near.write_all(&frame).await.unwrap();
         near.shutdown().await.unwrap();
-        assert!(pair.server.accept(&mut Stream::Simulated(far), &hello).await.is_err());
+        assert!(
+            pair.server
+                .accept(&mut Stream::Simulated(far), &hello)
+                .await
+                .is_err()
+        );
     }
-    assert_eq!(pair.caller.call(SERVER, &append("first"), SECOND).await, Ok(1));
+    assert_eq!(
+        pair.caller.call(SERVER, &append("first"), SECOND).await,
+        Ok(1)
+    );
 }
 
 #[test]
@@ -368,6 +481,14 @@ fn the_clock_offset_follows_a_drift_and_ignores_a_delayed_response() {
     };
     assert_eq!(exchange(0, 501, 2), 499);
     assert_eq!(exchange(100, 601, 9_000), 499, "this node was frozen");
-    assert_eq!(exchange(10_000, 10_401, 10_002), 401, "the other clock is slower");
-    assert_eq!(exchange(20_000, 20_701, 20_002), 699, "the other clock is faster");
+    assert_eq!(
+        exchange(10_000, 10_401, 10_002),
+        401,
+        "the other clock is slower"
+    );
+    assert_eq!(
+        exchange(20_000, 20_701, 20_002),
+        699,
+        "the other clock is faster"
+    );
 }

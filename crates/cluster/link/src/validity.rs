@@ -48,13 +48,19 @@ impl NodeEpoch {
     /// The epoch that begins after this one.
     #[must_use]
     pub fn next(self) -> NodeEpoch {
-        NodeEpoch { number: self.number + 1, has_ended: false }
+        NodeEpoch {
+            number: self.number + 1,
+            has_ended: false,
+        }
     }
 
     /// This epoch, once the cluster has ended it.
     #[must_use]
     pub fn ended(self) -> NodeEpoch {
-        NodeEpoch { has_ended: true, ..self }
+        NodeEpoch {
+            has_ended: true,
+            ..self
+        }
     }
 
     /// Whether the cluster has ended this epoch.
@@ -88,7 +94,10 @@ impl Validity {
     /// These conditions, without the epoch if `effect` needs none.
     #[must_use]
     pub fn for_effect(self, effect: Effect) -> Validity {
-        Validity { epoch: self.epoch.filter(|_| effect.needs_epoch()), ..self }
+        Validity {
+            epoch: self.epoch.filter(|_| effect.needs_epoch()),
+            ..self
+        }
     }
 
     /// Fails once the request may no longer take effect, because its sender has been fenced or its deadline has passed. `epoch_of` returns a node's epoch in the metadata.
@@ -97,7 +106,10 @@ impl Validity {
         if env::scheduler::accepts_late_requests() {
             return Ok(());
         }
-        if self.epoch.is_some_and(|epoch| !epoch.is_current(epoch_of(self.sender))) {
+        if self
+            .epoch
+            .is_some_and(|epoch| !epoch.is_current(epoch_of(self.sender)))
+        {
             return Err(Rejection::StaleEpoch);
         }
         if self.deadline.has_passed() {

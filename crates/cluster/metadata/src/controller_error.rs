@@ -165,7 +165,10 @@ pub enum ControllerError {
 }
 
 fn leads(leader: Option<NodeId>) -> String {
-    leader.map_or_else(|| "it has no leader".to_owned(), |leader| format!("broker {leader} does"))
+    leader.map_or_else(
+        || "it has no leader".to_owned(),
+        |leader| format!("broker {leader} does"),
+    )
 }
 
 impl ControllerError {

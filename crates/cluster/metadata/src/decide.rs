@@ -81,7 +81,12 @@ pub fn decide(
         Operation::DryRun(operation) => {
             return (Vec::new(), decide(image, operation, defaults, random).1);
         }
-        Operation::Lease { name, holder, now_ms, until_ms } => {
+        Operation::Lease {
+            name,
+            holder,
+            now_ms,
+            until_ms,
+        } => {
             let is_taken = |(other, end_ms): &(u64, i64)| other != holder && now_ms < end_ms;
             if image.leases.get(name).is_some_and(is_taken) {
                 Outcome::Noted(Err(checks::invalid_request(format!(
@@ -89,16 +94,26 @@ pub fn decide(
                 ))))
             } else {
                 let holder_and_end = until_ms.map(|end_ms| (*holder, end_ms));
-                draft.append(vec![MetadataRecord::Lease { name: name.clone(), holder_and_end }]);
+                draft.append(vec![MetadataRecord::Lease {
+                    name: name.clone(),
+                    holder_and_end,
+                }]);
                 Outcome::Noted(Ok(()))
             }
         }
-        Operation::ReserveStop { node, now_ms, known_stopping: stopping_nodes } => {
+        Operation::ReserveStop {
+            node,
+            now_ms,
+            known_stopping: stopping_nodes,
+        } => {
             let reservation =
                 placement_commands::reserve_stop(image, *node, *now_ms, stopping_nodes);
             Outcome::Noted(reservation.map(|record| draft.append(vec![record])))
         }
-        Operation::Bootstrap { cluster_id, features } => {
+        Operation::Bootstrap {
+            cluster_id,
+            features,
+        } => {
             draft.append(bootstrap_records(image, cluster_id, features, random));
             Outcome::Bootstrapped
         }
@@ -106,9 +121,16 @@ pub fn decide(
             let results = topics::create_topics(&mut draft, topics, TopicPurpose::Ordinary, random);
             Outcome::TopicsCreated(results)
         }
-        Operation::AdoptTopics { node, topics, next_producer_id } => Outcome::TopicsAdopted(
-            adopt::adopt_topics(&mut draft, *node, topics, *next_producer_id),
-        ),
+        Operation::AdoptTopics {
+            node,
+            topics,
+            next_producer_id,
+        } => Outcome::TopicsAdopted(adopt::adopt_topics(
+            &mut draft,
+            *node,
+            topics,
+            *next_producer_id,
+        )),
         Operation::DeleteTopics { ids } => Outcome::TopicsDeleted(
             draft.decide_each(ids, |image, id| topics::delete_topic(image, *id)),
         ),
@@ -171,7 +193,11 @@ pub fn decide(
             }
             Outcome::FeaturesUpdated(results)
         }
-        Operation::AlterPartitions { node, broker_epoch, changes } => {
+        Operation::AlterPartitions {
+            node,
+            broker_epoch,
+            changes,
+        } => {
             let results = changes.iter().map(|change| {
                 let decision = partitions::alter_isr(draft.context(), *node, *broker_epoch, change);
                 if let Err(ControllerError::IneligibleReplica { node }) = decision {
@@ -182,27 +208,38 @@ pub fn decide(
             });
             Outcome::PartitionsAltered(results.collect())
         }
-        Operation::ElectLeaders { partitions, unclean } => {
-            let election_type =
-                if *unclean { ElectionType::Unclean } else { ElectionType::Preferred };
+        Operation::ElectLeaders {
+            partitions,
+            unclean,
+        } => {
+            let election_type = if *unclean {
+                ElectionType::Unclean
+            } else {
+                ElectionType::Preferred
+            };
             Outcome::LeadersElected(elections::elect_leaders(
                 &mut draft,
                 partitions.as_deref(),
                 election_type,
             ))
         }
-        Operation::Reassign { partitions, may_change_factor } => {
-            Outcome::Reassigned(draft.decide_each_in_context(partitions, |view, request| {
-                Ok((moves::reassign(view, request, *may_change_factor)?, ()))
-            }))
-        }
+        Operation::Reassign {
+            partitions,
+            may_change_factor,
+        } => Outcome::Reassigned(draft.decide_each_in_context(partitions, |view, request| {
+            Ok((moves::reassign(view, request, *may_change_factor)?, ()))
+        })),
         Operation::ChangeDirectory(change) => Outcome::DirectoryChanged(
             moves::change_directory(image, change).map(|records| draft.append(records)),
         ),
         Operation::ChangePolicy(changes) => {
             Outcome::PolicyChanged(policy::change_policy(&mut draft, changes, random))
         }
-        Operation::ChangePolicyAs { login, administrators, changes } => {
+        Operation::ChangePolicyAs {
+            login,
+            administrators,
+            changes,
+        } => {
             let (login, administrators) = (login.as_ref(), administrators.as_ref());
             let results =
                 policy::change_policy_as(&mut draft, login, administrators, changes, random);
@@ -219,7 +256,9 @@ pub fn decide(
             Outcome::Noted(Ok(()))
         }
         Operation::AnnounceSettings(node, values) => {
-            draft.append(crate::shared_settings::announce_settings(image, *node, values));
+            draft.append(crate::shared_settings::announce_settings(
+                image, *node, values,
+            ));
             if draft
                 .records
                 .iter()
@@ -231,16 +270,27 @@ pub fn decide(
             }
             Outcome::Noted(Ok(()))
         }
-        Operation::ReportLoss { node, previous_epoch: previous, loss } => Outcome::Noted(
+        Operation::ReportLoss {
+            node,
+            previous_epoch: previous,
+            loss,
+        } => Outcome::Noted(
             draft.append_decision(brokers::report_loss(view, *node, *previous, loss)),
         ),
-        Operation::DeposeLeaders { node, broker_epoch, partitions } => {
-            Outcome::Noted(checks::check_broker_epoch(image, *node, *broker_epoch).map(|_| {
-                // A partition in a later epoch has another leader, which the follower judges again.
-                draft.decide_each_in_context(partitions, |view, partition| {
-                    elections::depose_leader(view, *node, *partition).map(|records| (records, ()))
-                });
-            }))
+        Operation::DeposeLeaders {
+            node,
+            broker_epoch,
+            partitions,
+        } => {
+            Outcome::Noted(
+                checks::check_broker_epoch(image, *node, *broker_epoch).map(|_| {
+                    // A partition in a later epoch has another leader, which the follower judges again.
+                    draft.decide_each_in_context(partitions, |view, partition| {
+                        elections::depose_leader(view, *node, *partition)
+                            .map(|records| (records, ()))
+                    });
+                }),
+            )
         }
         Operation::BumpLeaderEpoch(partition) => Outcome::Noted(
             elections::bump_leader_epoch(view, *partition).map(|records| draft.append(records)),
@@ -252,20 +302,22 @@ pub fn decide(
             draft.decide_each_in_context(offsets, record_replicated_offset);
             Outcome::Noted(Ok(()))
         }
-        Operation::ManagePlacement(command) => {
-            Outcome::Noted(placement_commands::decide_placement_command(&mut draft, command))
-        }
+        Operation::ManagePlacement(command) => Outcome::Noted(
+            placement_commands::decide_placement_command(&mut draft, command),
+        ),
         Operation::Tier(tier) => Outcome::Noted(
             tiers::decide_tier_operation(view, tier).map(|records| draft.append(records)),
         ),
         Operation::Restore(part) => Outcome::Noted(
             restore::accept_backup_chunk(image, part).map(|records| draft.append(records)),
         ),
-        Operation::Mirror(request) => {
-            Outcome::Noted(mirrors::decide_mirror_operation(&mut draft, request, random))
-        }
+        Operation::Mirror(request) => Outcome::Noted(mirrors::decide_mirror_operation(
+            &mut draft, request, random,
+        )),
         Operation::DeclareService(pattern, mode) => {
-            let validation = mode.iter().try_for_each(|mode| image.services().check(pattern, mode));
+            let validation = mode
+                .iter()
+                .try_for_each(|mode| image.services().check(pattern, mode));
             if validation.is_ok() && image.services().get(pattern) != mode.as_ref() {
                 draft.append(vec![MetadataRecord::Declaration {
                     pattern: pattern.clone(),
@@ -275,14 +327,23 @@ pub fn decide(
             Outcome::Noted(validation.map_err(checks::invalid_request))
         }
         Operation::ChangeCatalog(request) => {
-            let changes = image.catalog().changes_for(request).map_err(checks::invalid_request);
+            let changes = image
+                .catalog()
+                .changes_for(request)
+                .map_err(checks::invalid_request);
             Outcome::Noted(changes.map(|changes| {
                 draft.append(
-                    changes.into_iter().map(Box::new).map(MetadataRecord::Catalog).collect(),
+                    changes
+                        .into_iter()
+                        .map(Box::new)
+                        .map(MetadataRecord::Catalog)
+                        .collect(),
                 );
             }))
         }
-        Operation::ChangeTopology { request, author, .. } => {
+        Operation::ChangeTopology {
+            request, author, ..
+        } => {
             let create = |topic: &crate::new_topic::NewTopic| {
                 let mut results = topics::create_topics(
                     &mut draft,
@@ -301,7 +362,11 @@ pub fn decide(
                 records.extend(change);
                 records.extend(handover);
                 records.extend(retention);
-                records.extend(topology::route_author_record(image, request, author.as_ref()));
+                records.extend(topology::route_author_record(
+                    image,
+                    request,
+                    author.as_ref(),
+                ));
                 draft.append(records);
             }))
         }
@@ -348,7 +413,10 @@ fn record_replicated_offset(
     if partition.is_fully_in_sync() || is_injected(Mutant::SettlesWithoutAll) {
         next.election_state = next.election_state.with_replicated_offset(Offset(*offset));
     }
-    Ok((view.change_partition(topic, partition_at_epoch.partition, next, None), ()))
+    Ok((
+        view.change_partition(topic, partition_at_epoch.partition, next, None),
+        (),
+    ))
 }
 
 /// The first records of a new cluster: its id, a random identity, its metadata version level and its features. Empty if the cluster has an id already.
@@ -361,10 +429,21 @@ fn bootstrap_records(
     if image.cluster_id.is_some() {
         return Vec::new();
     }
-    let id = MetadataRecord::ClusterId { id: cluster_id.to_owned() };
-    let levels = features.iter().map(|(name, level)| feature_record(name, *level));
-    let identity = Identity { id: Uuid::from_bytes(random.id()), recovery: None };
-    let first = [id, MetadataRecord::Identity(identity), MetadataRecord::Level(Level::NEWEST)];
+    let id = MetadataRecord::ClusterId {
+        id: cluster_id.to_owned(),
+    };
+    let levels = features
+        .iter()
+        .map(|(name, level)| feature_record(name, *level));
+    let identity = Identity {
+        id: Uuid::from_bytes(random.id()),
+        recovery: None,
+    };
+    let first = [
+        id,
+        MetadataRecord::Identity(identity),
+        MetadataRecord::Level(Level::NEWEST),
+    ];
     first.into_iter().chain(levels).collect()
 }
 
@@ -385,8 +464,13 @@ fn allocate_producer_ids(
     }
 
     let first = image.next_producer_id;
-    let next = first.checked_add(i64::from(count)).ok_or(ControllerError::ProducerIdsExhausted)?;
-    Ok((vec![MetadataRecord::ProducerIds { next }], ProducerIdBlock { first, count }))
+    let next = first
+        .checked_add(i64::from(count))
+        .ok_or(ControllerError::ProducerIdsExhausted)?;
+    Ok((
+        vec![MetadataRecord::ProducerIds { next }],
+        ProducerIdBlock { first, count },
+    ))
 }
 
 /// Finalizes a feature at `level`. Writes no record if it has that level already.
@@ -407,7 +491,10 @@ fn update_feature(
 }
 
 fn feature_record(name: &str, level: i16) -> MetadataRecord {
-    MetadataRecord::Feature { name: name.to_owned(), level }
+    MetadataRecord::Feature {
+        name: name.to_owned(),
+        level,
+    }
 }
 
 #[cfg(test)]

@@ -74,8 +74,12 @@ impl Delta {
     pub fn between(before: &Image, after: &Image) -> Delta {
         let mut touched = TouchedItems::default();
         for image in [before, after] {
-            touched.topics.extend(image.topics.iter().map(|(id, _)| *id));
-            touched.configs.extend(image.configs.iter().map(|(resource, _)| resource.clone()));
+            touched
+                .topics
+                .extend(image.topics.iter().map(|(id, _)| *id));
+            touched
+                .configs
+                .extend(image.configs.iter().map(|(resource, _)| resource.clone()));
             touched.brokers.extend(image.brokers.keys());
         }
         Delta::between_touched(before, after, &touched)
@@ -150,7 +154,10 @@ impl Delta {
                 Some(before) if before != partition => &mut self.partitions_changed,
                 Some(_) => continue,
             };
-            list.push(PartitionRef { topic: new.clone(), partition: partition_index });
+            list.push(PartitionRef {
+                topic: new.clone(),
+                partition: partition_index,
+            });
         }
     }
 }

@@ -33,8 +33,13 @@ pub enum Downgrade {
 
 impl Feature {
     /// Every feature, sorted by name.
-    pub const ALL: [Feature; 5] =
-        [Feature::Group, Feature::Metadata, Feature::Share, Feature::Streams, Feature::Transaction];
+    pub const ALL: [Feature; 5] = [
+        Feature::Group,
+        Feature::Metadata,
+        Feature::Share,
+        Feature::Streams,
+        Feature::Transaction,
+    ];
 
     /// Its name in Kafka.
     #[must_use]
@@ -62,7 +67,10 @@ impl Feature {
     #[must_use]
     pub fn level(self, image: &Image) -> i16 {
         let (lowest, highest) = self.levels().into_inner();
-        image.features().get(self.name()).map_or(highest, |level| (*level).clamp(lowest, highest))
+        image
+            .features()
+            .get(self.name())
+            .map_or(highest, |level| (*level).clamp(lowest, highest))
     }
 
     /// Validates an `UpdateFeatures` request. Returns whether it changes the level, or why it is rejected. Unknown features are at level 0.
@@ -72,16 +80,20 @@ impl Feature {
         level: i16,
         downgrade: Downgrade,
     ) -> Result<bool, String> {
-        let supported = Feature::ALL.into_iter().find(|feature| feature.name() == name);
+        let supported = Feature::ALL
+            .into_iter()
+            .find(|feature| feature.name() == name);
         let current = supported.map_or(0, |feature| feature.level(image));
         match supported.map(Feature::levels) {
             None if level != 0 => Err("Walser does not have this feature.".to_owned()),
-            Some(levels) if !levels.contains(&level) => {
-                Err(format!("Walser supports the levels {} to {}.", levels.start(), levels.end()))
-            }
-            _ if level < current && downgrade == Downgrade::Rejected => {
-                Err(format!("It is at level {current}; ask for a downgrade to lower it."))
-            }
+            Some(levels) if !levels.contains(&level) => Err(format!(
+                "Walser supports the levels {} to {}.",
+                levels.start(),
+                levels.end()
+            )),
+            _ if level < current && downgrade == Downgrade::Rejected => Err(format!(
+                "It is at level {current}; ask for a downgrade to lower it."
+            )),
             _ => Ok(level != current),
         }
     }

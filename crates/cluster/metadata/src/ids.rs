@@ -74,8 +74,10 @@ impl FromStr for TopicId {
 
         let mut bits: u128 = 0;
         for (position, byte) in text.bytes().enumerate() {
-            let sextet =
-                ALPHABET.iter().position(|symbol| *symbol == byte).ok_or_else(invalid)? as u128;
+            let sextet = ALPHABET
+                .iter()
+                .position(|symbol| *symbol == byte)
+                .ok_or_else(invalid)? as u128;
             if position < 21 {
                 bits = (bits << 6) | sextet;
             // The last character holds two bits, and its four bits of padding must be zero.

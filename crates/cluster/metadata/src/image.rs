@@ -109,21 +109,29 @@ impl Image {
     /// The nodes other than `node` that have reserved a shutdown, and are not back yet.
     #[must_use]
     pub fn other_stopping_nodes(&self, node: NodeId, now_ms: i64) -> Vec<NodeId> {
-        let reservations = self.reserved_stops.iter().filter(|(other, (epoch, until_ms))| {
-            **other != node && *epoch == self.node_epoch(**other) && now_ms < *until_ms
-        });
+        let reservations = self
+            .reserved_stops
+            .iter()
+            .filter(|(other, (epoch, until_ms))| {
+                **other != node && *epoch == self.node_epoch(**other) && now_ms < *until_ms
+            });
         reservations.map(|(other, _)| *other).collect()
     }
 
     /// Whether an earlier topic had this name. The image knows the last [`crate::limits::DELETED_TOPICS_MAX`] names.
     #[must_use]
     pub fn had_topic(&self, name: &str) -> bool {
-        self.deleted_names.iter().any(|deleted_name| **deleted_name == *name)
+        self.deleted_names
+            .iter()
+            .any(|deleted_name| **deleted_name == *name)
     }
 
     /// The topics that were deleted last, up to [`crate::limits::DELETED_TOPICS_MAX`].
     pub fn deleted_topics(&self) -> impl Iterator<Item = TopicId> {
-        self.deleted_ids.iter().copied().filter(|id| self.topics.get(id).is_none())
+        self.deleted_ids
+            .iter()
+            .copied()
+            .filter(|id| self.topics.get(id).is_none())
     }
 
     /// A topic by name.
@@ -140,7 +148,9 @@ impl Image {
 
     /// All topics, sorted by name.
     pub fn topics(&self) -> impl Iterator<Item = &Arc<TopicImage>> {
-        self.topic_ids.iter().filter_map(|(_, id)| self.topics.get(id))
+        self.topic_ids
+            .iter()
+            .filter_map(|(_, id)| self.topics.get(id))
     }
 
     /// All topics, sorted by id. Changes in this order are replayed fastest.
@@ -175,7 +185,10 @@ impl Image {
     /// until the node has reported its directories.
     #[must_use]
     pub fn directories(&self, node: NodeId) -> &[Directory] {
-        self.directories.get(&node).map(Vec::as_slice).unwrap_or_default()
+        self.directories
+            .get(&node)
+            .map(Vec::as_slice)
+            .unwrap_or_default()
     }
 
     /// Whether a broker is registered and not fenced.
@@ -304,28 +317,44 @@ impl Image {
 
         if let Some(identity) = &self.identity {
             records.push(MetadataRecord::Identity(identity.clone()));
-            records
-                .extend(self.deleted_ids.iter().map(|id| MetadataRecord::DeletedTopic { id: *id }));
             records.extend(
-                self.deleted_names.iter().map(|name| MetadataRecord::DeletedName(name.to_string())),
+                self.deleted_ids
+                    .iter()
+                    .map(|id| MetadataRecord::DeletedTopic { id: *id }),
+            );
+            records.extend(
+                self.deleted_names
+                    .iter()
+                    .map(|name| MetadataRecord::DeletedName(name.to_string())),
             );
         }
 
         for (name, &time_ms) in self.offsets_reused_ms.iter() {
-            records.push(MetadataRecord::OffsetsReused { topic: name.to_string(), time_ms });
+            records.push(MetadataRecord::OffsetsReused {
+                topic: name.to_string(),
+                time_ms,
+            });
         }
 
         records.extend(self.level.map(MetadataRecord::Level));
         for (&node, values) in self.start_settings.iter() {
-            records.push(MetadataRecord::StartSettings { node, values: values.clone() });
+            records.push(MetadataRecord::StartSettings {
+                node,
+                values: values.clone(),
+            });
         }
 
         if !self.agreed_settings.is_empty() {
-            records.push(MetadataRecord::AgreedSettings((*self.agreed_settings).clone()));
+            records.push(MetadataRecord::AgreedSettings(
+                (*self.agreed_settings).clone(),
+            ));
         }
 
         for (name, level) in self.features.iter() {
-            records.push(MetadataRecord::Feature { name: name.clone(), level: *level });
+            records.push(MetadataRecord::Feature {
+                name: name.clone(),
+                level: *level,
+            });
         }
 
         for broker in self.brokers.values() {
@@ -341,7 +370,10 @@ impl Image {
 
         for (node, directories) in self.directories.iter() {
             let directories = directories.clone();
-            records.push(MetadataRecord::Directories { node: *node, directories });
+            records.push(MetadataRecord::Directories {
+                node: *node,
+                directories,
+            });
         }
 
         records.extend(
@@ -350,15 +382,24 @@ impl Image {
                 .map(|(&node, &service)| MetadataRecord::Service { node, service }),
         );
         for (&node, directories) in self.unwritable_directories.iter() {
-            records.push(MetadataRecord::Ailing { node, directories: directories.clone() });
+            records.push(MetadataRecord::Ailing {
+                node,
+                directories: directories.clone(),
+            });
         }
 
         for (&node, replicas) in self.damaged_replicas.iter() {
-            records.push(MetadataRecord::Damaged { node, replicas: replicas.clone() });
+            records.push(MetadataRecord::Damaged {
+                node,
+                replicas: replicas.clone(),
+            });
         }
 
         for (&node, &symptom) in self.demotions.iter() {
-            records.push(MetadataRecord::Demotion { node, symptom: Some(symptom) });
+            records.push(MetadataRecord::Demotion {
+                node,
+                symptom: Some(symptom),
+            });
         }
 
         for (&node, &epoch) in self.node_epochs.iter() {
@@ -371,22 +412,29 @@ impl Image {
             });
         }
         for (&node, &(epoch, until_ms)) in self.reserved_stops.iter() {
-            records.push(MetadataRecord::StopReserved { node, epoch, until_ms });
+            records.push(MetadataRecord::StopReserved {
+                node,
+                epoch,
+                until_ms,
+            });
         }
         if self.balancer_state != BalancerState::default() {
             records.push(MetadataRecord::Balancing(self.balancer_state));
         }
         if self.next_producer_id > 0 {
-            records.push(MetadataRecord::ProducerIds { next: self.next_producer_id });
+            records.push(MetadataRecord::ProducerIds {
+                next: self.next_producer_id,
+            });
         }
 
         records.extend(self.bucket_prefix.map(MetadataRecord::BucketFolder));
         records.extend(self.backed_up_ms.map(MetadataRecord::BackedUp));
-        records.extend(
-            self.discarded_generations
-                .iter()
-                .map(|&generation| MetadataRecord::Discarded { generation, has_objects: true }),
-        );
+        records.extend(self.discarded_generations.iter().map(|&generation| {
+            MetadataRecord::Discarded {
+                generation,
+                has_objects: true,
+            }
+        }));
 
         for topic in self.topics() {
             records.push(MetadataRecord::Topic {
@@ -413,17 +461,26 @@ impl Image {
             }
 
             for (partition_index, partition) in (0..).zip(&topic.partitions) {
-                records.push(MetadataRecord::partition(topic.id, partition_index, partition));
+                records.push(MetadataRecord::partition(
+                    topic.id,
+                    partition_index,
+                    partition,
+                ));
                 records.extend(partition.election_state.change_records(
                     &ElectionState::default(),
                     topic.id,
                     partition_index,
                 ));
-                records.extend(partition.remote.as_deref().map(|range| MetadataRecord::Remote {
-                    topic: topic.id,
-                    partition: partition_index,
-                    remote: Box::new(range.clone()),
-                }));
+                records.extend(
+                    partition
+                        .remote
+                        .as_deref()
+                        .map(|range| MetadataRecord::Remote {
+                            topic: topic.id,
+                            partition: partition_index,
+                            remote: Box::new(range.clone()),
+                        }),
+                );
             }
 
             records.extend(topic.mirror_records());
@@ -461,11 +518,29 @@ impl Image {
             name: name.to_owned(),
             mirror: Some(Box::new(mirror.clone())),
         }));
-        records.extend(self.policy.to_changes().map(Box::new).map(MetadataRecord::Policy));
-        records.extend(self.topology.to_changes().map(Box::new).map(MetadataRecord::Topology));
-        records.extend(self.catalog.to_changes().map(Box::new).map(MetadataRecord::Catalog));
+        records.extend(
+            self.policy
+                .to_changes()
+                .map(Box::new)
+                .map(MetadataRecord::Policy),
+        );
+        records.extend(
+            self.topology
+                .to_changes()
+                .map(Box::new)
+                .map(MetadataRecord::Topology),
+        );
+        records.extend(
+            self.catalog
+                .to_changes()
+                .map(Box::new)
+                .map(MetadataRecord::Catalog),
+        );
         records.extend(self.declared_services.iter().map(|(pattern, mode)| {
-            MetadataRecord::Declaration { pattern: pattern.to_string(), mode: Some(mode.clone()) }
+            MetadataRecord::Declaration {
+                pattern: pattern.to_string(),
+                mode: Some(mode.clone()),
+            }
         }));
         records
     }

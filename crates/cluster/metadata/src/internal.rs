@@ -125,25 +125,35 @@ impl InternalTopic {
 
     /// The definition of an internal topic. A topic that a user created under an earlier release has none, whatever its name.
     pub(crate) fn of(topic: &TopicImage) -> Option<&'static InternalTopic> {
-        if topic.internal { InternalTopic::from_name(&topic.name) } else { None }
+        if topic.internal {
+            InternalTopic::from_name(&topic.name)
+        } else {
+            None
+        }
     }
 
     fn all_fixed_settings(&self) -> impl Iterator<Item = Setting> {
-        self.fixed_settings.iter().copied().chain([FSYNC_DURABILITY])
+        self.fixed_settings
+            .iter()
+            .copied()
+            .chain([FSYNC_DURABILITY])
     }
 
     /// Completes the `settings` of a new topic: adds the usual values where none is set, and enforces the fixed ones.
     pub fn apply_defaults(&self, settings: &mut Overrides) {
         for (key, value) in self.default_settings {
-            settings.entry((*key).to_owned()).or_insert_with(|| (*value).to_owned());
+            settings
+                .entry((*key).to_owned())
+                .or_insert_with(|| (*value).to_owned());
         }
         self.enforce_fixed_settings(settings);
     }
 
     /// Overwrites `settings` with the fixed values of this topic, and switches unclean elections off if they are set at all.
     pub(crate) fn enforce_fixed_settings(&self, settings: &mut Overrides) {
-        let election_setting =
-            settings.contains_key(NO_UNCLEAN_ELECTION.0).then_some(NO_UNCLEAN_ELECTION);
+        let election_setting = settings
+            .contains_key(NO_UNCLEAN_ELECTION.0)
+            .then_some(NO_UNCLEAN_ELECTION);
         let fixed = self.all_fixed_settings().chain(election_setting);
         settings.extend(fixed.map(|(key, value)| (key.to_owned(), value.to_owned())));
     }
@@ -160,9 +170,14 @@ impl InternalTopic {
             None => !may_omit && before.contains_key(*key),
         };
         // Unclean elections may stay unset, but must not be switched on.
-        let election_setting =
-            after.contains_key(NO_UNCLEAN_ELECTION.0).then_some(NO_UNCLEAN_ELECTION);
-        match self.all_fixed_settings().chain(election_setting).find(is_weakened) {
+        let election_setting = after
+            .contains_key(NO_UNCLEAN_ELECTION.0)
+            .then_some(NO_UNCLEAN_ELECTION);
+        match self
+            .all_fixed_settings()
+            .chain(election_setting)
+            .find(is_weakened)
+        {
             None => Ok(()),
             Some((key, value)) => Err(ControllerError::InvalidConfig {
                 reason: format!(
@@ -178,8 +193,10 @@ impl InternalTopic {
 pub(crate) fn check_deletion(image: &Image, topic: &TopicImage) -> Result<(), ControllerError> {
     let reason = match &*topic.name {
         ACTORS_TOPIC => {
-            let actor_service =
-                image.services().iter().find(|(_, mode)| matches!(mode, Mode::Keyed(_)));
+            let actor_service = image
+                .services()
+                .iter()
+                .find(|(_, mode)| matches!(mode, Mode::Keyed(_)));
             actor_service.map(|(pattern, _)| format!(
                 "The topic holds the actors of the service {pattern}. Delete all services with actors first."
             ))
@@ -191,8 +208,13 @@ pub(crate) fn check_deletion(image: &Image, topic: &TopicImage) -> Result<(), Co
             )
         }),
         _ => InternalTopic::of(topic).map(|internal_topic| {
-            format!("The topic holds {}, and cannot be deleted.", internal_topic.description)
+            format!(
+                "The topic holds {}, and cannot be deleted.",
+                internal_topic.description
+            )
         }),
     };
-    reason.map_or(Ok(()), |reason| Err(ControllerError::PolicyViolation { reason }))
+    reason.map_or(Ok(()), |reason| {
+        Err(ControllerError::PolicyViolation { reason })
+    })
 }

@@ -44,12 +44,17 @@ impl Latencies {
 
     /// The symptoms whose latencies reach their limits. A limit of zero is switched off. Likely causes come before their effects.
     pub fn symptoms(self, limits: Latencies) -> impl Iterator<Item = Symptom> {
-        [Symptom::HungDisk, Symptom::StarvedProcess, Symptom::SlowDisk, Symptom::SlowNetwork]
-            .into_iter()
-            .filter(move |symptom| {
-                !limits.for_symptom(*symptom).is_zero()
-                    && self.for_symptom(*symptom) >= limits.for_symptom(*symptom)
-            })
+        [
+            Symptom::HungDisk,
+            Symptom::StarvedProcess,
+            Symptom::SlowDisk,
+            Symptom::SlowNetwork,
+        ]
+        .into_iter()
+        .filter(move |symptom| {
+            !limits.for_symptom(*symptom).is_zero()
+                && self.for_symptom(*symptom) >= limits.for_symptom(*symptom)
+        })
     }
 
     /// Whether a disk hangs.

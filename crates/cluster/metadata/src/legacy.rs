@@ -24,7 +24,11 @@ const DELETED_NAMES_LEVEL: Level = Level(7);
 
 /// The level of a cluster that has no record of it.
 pub(crate) fn unrecorded_level(image: &Image) -> Level {
-    if image.identity().is_some() { IDENTITY_LEVEL } else { FIRST_LEVEL }
+    if image.identity().is_some() {
+        IDENTITY_LEVEL
+    } else {
+        FIRST_LEVEL
+    }
 }
 
 /// The records that upgrade the metadata of an old release to [`Level::OLDEST`], the lowest metadata version that this release serves. Empty if the cluster has it.
@@ -46,19 +50,24 @@ pub(crate) fn upgrade_records(image: &Image, random: &dyn Random) -> Vec<Metadat
 /// The records that give their fixed settings to the internal topics.
 fn internal_topic_settings(image: &Image) -> Vec<MetadataRecord> {
     let mut records = Vec::new();
-    let topics = INTERNAL_TOPICS.iter().filter_map(|definition| image.topic(definition.name));
+    let topics = INTERNAL_TOPICS
+        .iter()
+        .filter_map(|definition| image.topic(definition.name));
     for definition in topics.filter_map(|topic| InternalTopic::of(topic)) {
         let resource = ConfigResource::Topic(definition.name.to_owned());
         let before = image.config(&resource).cloned().unwrap_or_default();
         let mut after = (*before).clone();
         definition.enforce_fixed_settings(&mut after);
-        let changed_settings =
-            after.into_iter().filter(|(key, value)| before.get(key) != Some(value));
-        records.extend(changed_settings.map(|(key, value)| MetadataRecord::SetConfig {
-            resource: resource.clone(),
-            key,
-            value,
-        }));
+        let changed_settings = after
+            .into_iter()
+            .filter(|(key, value)| before.get(key) != Some(value));
+        records.extend(
+            changed_settings.map(|(key, value)| MetadataRecord::SetConfig {
+                resource: resource.clone(),
+                key,
+                value,
+            }),
+        );
     }
     records
 }

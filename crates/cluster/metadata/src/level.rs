@@ -32,6 +32,8 @@ pub(crate) struct LevelRange {
 
 impl LevelRange {
     /// The levels that this release supports.
-    pub(crate) const SUPPORTED: LevelRange =
-        LevelRange { oldest: Level::OLDEST, newest: Level::NEWEST };
+    pub(crate) const SUPPORTED: LevelRange = LevelRange {
+        oldest: Level::OLDEST,
+        newest: Level::NEWEST,
+    };
 }

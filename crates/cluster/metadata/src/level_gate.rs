@@ -19,7 +19,8 @@ impl Image {
     /// The cluster's version.
     #[must_use]
     pub fn level(&self) -> Level {
-        self.level.unwrap_or_else(|| crate::legacy::unrecorded_level(self))
+        self.level
+            .unwrap_or_else(|| crate::legacy::unrecorded_level(self))
     }
 
     /// The metadata version level that `records` need, if the cluster is below it and they do not raise it. `None` means that all nodes can read them.

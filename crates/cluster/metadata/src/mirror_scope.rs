@@ -27,7 +27,10 @@ impl<'a> MirrorScope<'a> {
     #[must_use]
     pub fn new(image: &'a Image, source: &str) -> MirrorScope<'a> {
         let is_of_source = |topic: &TopicImage| {
-            let mirror = topic.mirror.as_ref().and_then(|copy| image.mirror(&copy.mirror));
+            let mirror = topic
+                .mirror
+                .as_ref()
+                .and_then(|copy| image.mirror(&copy.mirror));
             mirror.is_some_and(|mirror| mirror.cluster_id == source)
         };
 
@@ -36,7 +39,9 @@ impl<'a> MirrorScope<'a> {
             if is_of_source(topic) {
                 scope.mirrored.insert(&topic.name);
                 // If this topic holds dead letters, the deny ACLs of the topics that they came from apply to it too.
-                scope.sources.extend(image.policy().acls().copy_sources().sources_of(&topic.name));
+                scope
+                    .sources
+                    .extend(image.policy().acls().copy_sources().sources_of(&topic.name));
             } else if topic.internal {
                 scope.internal.push(&topic.name);
             } else {
@@ -94,7 +99,10 @@ impl<'a> MirrorScope<'a> {
         }
         // The names are sorted, so only the first one from the ACL's name on can match.
         let first = self.local.range(acl.name.as_str()..).next();
-        first.into_iter().chain(&self.internal).any(|topic| acl.covers(topic))
+        first
+            .into_iter()
+            .chain(&self.internal)
+            .any(|topic| acl.covers(topic))
     }
 
     /// Expands a prefixed or wildcard ACL into one literal ACL for each mirrored topic that it covers.
@@ -102,7 +110,11 @@ impl<'a> MirrorScope<'a> {
     /// A deny ACL is also expanded for `sources`, the topics whose dead letters are in mirrored topics, because their denials apply to those dead letters.
     fn literal_acls_of(&self, acl: &Acl) -> Vec<Acl> {
         // The names are sorted, so those with the ACL's prefix are consecutive.
-        let start = if is_wildcard(acl) { "" } else { acl.name.as_str() };
+        let start = if is_wildcard(acl) {
+            ""
+        } else {
+            acl.name.as_str()
+        };
         let covered = |topics: &BTreeSet<&'a str>| {
             let names = topics.iter().skip_while(|topic| **topic < start);
             Vec::from_iter(
@@ -122,7 +134,11 @@ impl<'a> MirrorScope<'a> {
 
 /// The part of an ACL that is about one topic.
 pub(crate) fn literal_acl_for(acl: &Acl, topic: &str) -> Acl {
-    Acl { name: topic.to_owned(), is_prefix: false, ..acl.clone() }
+    Acl {
+        name: topic.to_owned(),
+        is_prefix: false,
+        ..acl.clone()
+    }
 }
 
 fn is_wildcard(acl: &Acl) -> bool {
@@ -132,7 +148,12 @@ fn is_wildcard(acl: &Acl) -> bool {
 /// A denial of `*` also covers exchanges, schemas, applications and NATS subjects. Other ACLs of the
 /// source may allow those, so that part has to stay.
 fn non_topic_denials(denial: &Acl) -> impl Iterator<Item = Acl> {
-    let others = Acl { is_prefix: true, ..literal_acl_for(denial, "@") };
+    let others = Acl {
+        is_prefix: true,
+        ..literal_acl_for(denial, "@")
+    };
     let subjects = literal_acl_for(denial, &format!("{NATS_ACL_PREFIX}>"));
-    [others, subjects].into_iter().filter(|acl| acl.find_mistake(&[]).is_none())
+    [others, subjects]
+        .into_iter()
+        .filter(|acl| acl.find_mistake(&[]).is_none())
 }

@@ -59,9 +59,13 @@ pub struct Choice {
 /// Whether a pattern matches the whole name. `*` stands for any text.
 #[must_use]
 pub fn matches_glob(pattern: &str, name: &str) -> bool {
-    let Some((head, rest)) = pattern.split_once('*') else { return pattern == name };
+    let Some((head, rest)) = pattern.split_once('*') else {
+        return pattern == name;
+    };
     let (middle, tail) = rest.rsplit_once('*').unwrap_or(("", rest));
-    let inner = name.strip_prefix(head).and_then(|suffix| suffix.strip_suffix(tail));
+    let inner = name
+        .strip_prefix(head)
+        .and_then(|suffix| suffix.strip_suffix(tail));
 
     // Each text between two `*` must occur after the one before it.
     let mut parts = middle.split('*');

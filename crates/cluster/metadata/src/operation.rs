@@ -516,12 +516,17 @@ impl Operation {
     /// The operation that makes the bucket of tiered storage read-only. It keeps a copy of a cluster from deleting or replacing the objects of the original.
     #[must_use]
     pub fn protect_bucket() -> Operation {
-        let edit = ("remote.storage.read.only".to_owned(), ConfigEdit::Set("true".to_owned()));
+        let edit = (
+            "remote.storage.read.only".to_owned(),
+            ConfigEdit::Set("true".to_owned()),
+        );
         let alteration = ConfigAlteration {
             resource: ConfigResource::ClusterDefault,
             change: ConfigChange::Incremental(vec![edit]),
         };
-        Operation::AlterConfigs { alterations: vec![alteration] }
+        Operation::AlterConfigs {
+            alterations: vec![alteration],
+        }
     }
 
     /// The operation that records where a node runs, as a broker config. If its data directory `has_moved`, it may be a copy, and the original cluster may still need the objects in tiered storage. So their deletion is paused too.
@@ -549,14 +554,22 @@ impl Operation {
     #[must_use]
     pub fn pause_deletions(found_ms: i64) -> Operation {
         let edits = vec![
-            ("remote.storage.delete.paused".to_owned(), ConfigEdit::Set("true".to_owned())),
-            ("remote.storage.ahead.found.ms".to_owned(), ConfigEdit::Set(found_ms.to_string())),
+            (
+                "remote.storage.delete.paused".to_owned(),
+                ConfigEdit::Set("true".to_owned()),
+            ),
+            (
+                "remote.storage.ahead.found.ms".to_owned(),
+                ConfigEdit::Set(found_ms.to_string()),
+            ),
         ];
         let alteration = ConfigAlteration {
             resource: ConfigResource::ClusterDefault,
             change: ConfigChange::Incremental(edits),
         };
-        Operation::AlterConfigs { alterations: vec![alteration] }
+        Operation::AlterConfigs {
+            alterations: vec![alteration],
+        }
     }
 
     /// The operation without the condition on its author's login.

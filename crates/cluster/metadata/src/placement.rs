@@ -67,7 +67,8 @@ pub(crate) fn assign_replicas(
     // Start with the broker that leads the fewest partitions; the random start breaks ties.
     let start = (random_start..random_start + ring.len())
         .min_by_key(|position| {
-            ring.get(position % ring.len()).map(|candidate| loads.leader_count(candidate.node))
+            ring.get(position % ring.len())
+                .map(|candidate| loads.leader_count(candidate.node))
         })
         .unwrap_or(random_start);
     let first_shift = random_below(random, ring.len());
@@ -81,8 +82,11 @@ pub(crate) fn assign_replicas(
             .chain((0..followers).map(|step| leader + 1 + (shift + step) % followers.max(1)));
         let live = pick_rack_aware(order.filter_map(candidate), replica_count, racks.len());
         let missing = replica_count - live.len();
-        let fenced_replicas =
-            fenced.iter().cycle().skip(partition % fenced.len().max(1)).take(missing);
+        let fenced_replicas = fenced
+            .iter()
+            .cycle()
+            .skip(partition % fenced.len().max(1))
+            .take(missing);
         live.iter().chain(fenced_replicas).copied().collect()
     });
     let assignments: Vec<NodeList> = assignments.collect();
@@ -126,8 +130,10 @@ pub(crate) fn best_broker_for_replica(
         .brokers()
         .filter(|broker| image.accepts_replicas(broker.id) && !replicas.contains(&broker.id));
     let best = candidates.min_by_key(|broker| {
-        let in_same_rack =
-            replicas.iter().filter(|node| rack(**node) == broker.rack.as_deref()).count();
+        let in_same_rack = replicas
+            .iter()
+            .filter(|node| rack(**node) == broker.rack.as_deref())
+            .count();
         (in_same_rack, loads.replicas(broker.id))
     });
     best.map(|broker| broker.id)
@@ -149,7 +155,10 @@ impl BrokerLoads {
     pub(crate) fn of(image: &Image) -> BrokerLoads {
         let mut loads = BrokerLoads::default();
         for topic in image.topics_by_id() {
-            topic.partitions.iter().for_each(|partition| loads.add(&partition.replicas));
+            topic
+                .partitions
+                .iter()
+                .for_each(|partition| loads.add(&partition.replicas));
         }
         loads
     }
@@ -182,7 +191,14 @@ impl BrokerLoads {
                     self.0[index].leader_count += leader_count;
                 }
                 Err(index) => {
-                    self.0.insert(index, BrokerLoad { node: *node, replicas: 1, leader_count });
+                    self.0.insert(
+                        index,
+                        BrokerLoad {
+                            node: *node,
+                            replicas: 1,
+                            leader_count,
+                        },
+                    );
                 }
             }
         }
@@ -204,7 +220,8 @@ impl BrokerLoads {
 
     /// The number of partitions that have `node` as their preferred leader.
     pub(crate) fn leader_count(&self, node: NodeId) -> usize {
-        self.find(node).map_or(0, |index| self.0[index].leader_count)
+        self.find(node)
+            .map_or(0, |index| self.0[index].leader_count)
     }
 }
 
@@ -216,15 +233,23 @@ struct Candidate<'a> {
 /// The live brokers, alternating between racks.
 fn rack_alternated_brokers(image: &Image) -> Vec<Candidate<'_>> {
     let mut racks: BTreeMap<&str, Vec<NodeId>> = BTreeMap::new();
-    for broker in image.brokers().filter(|broker| image.accepts_replicas(broker.id)) {
-        racks.entry(broker.rack.as_deref().unwrap_or_default()).or_default().push(broker.id);
+    for broker in image
+        .brokers()
+        .filter(|broker| image.accepts_replicas(broker.id))
+    {
+        racks
+            .entry(broker.rack.as_deref().unwrap_or_default())
+            .or_default()
+            .push(broker.id);
     }
 
     let longest = racks.values().map(Vec::len).max().unwrap_or(0);
     (0..longest)
         .flat_map(|position| {
             racks.iter().filter_map(move |(rack, nodes)| {
-                nodes.get(position).map(|node| Candidate { node: *node, rack })
+                nodes
+                    .get(position)
+                    .map(|node| Candidate { node: *node, rack })
             })
         })
         .collect()

@@ -148,7 +148,10 @@ pub enum ReplicaProblem {
 impl Move {
     /// The nodes that get a replica.
     pub fn adding_replicas(&self) -> impl Iterator<Item = NodeId> {
-        self.target.iter().copied().filter(|node| !self.origin.contains(node))
+        self.target
+            .iter()
+            .copied()
+            .filter(|node| !self.origin.contains(node))
     }
 }
 

@@ -201,7 +201,9 @@ impl Quorum {
             }
             DirectoryTrust::Whole | DirectoryTrust::Copied => {
                 // A clean shutdown clears `is_in_use`.
-                state.is_in_use.then_some(DataLossReport::Crash { is_relaxed })
+                state
+                    .is_in_use
+                    .then_some(DataLossReport::Crash { is_relaxed })
             }
         }
     }
@@ -226,7 +228,9 @@ impl Quorum {
                 data_dir.confirm_in_memory();
                 Ok(())
             }
-            result => result.map_err(|error| QuorumError::Storage { reason: error.to_string() }),
+            result => result.map_err(|error| QuorumError::Storage {
+                reason: error.to_string(),
+            }),
         }
     }
 
@@ -244,9 +248,14 @@ impl Quorum {
         if epochs == self.directory_epochs() {
             return Ok(());
         }
-        let saved =
-            self.inner.node.data_dir.save(move |state| state.directories.clone_from(&epochs));
-        saved.await.map_err(|error| QuorumError::Storage { reason: error.to_string() })
+        let saved = self
+            .inner
+            .node
+            .data_dir
+            .save(move |state| state.directories.clone_from(&epochs));
+        saved.await.map_err(|error| QuorumError::Storage {
+            reason: error.to_string(),
+        })
     }
 
     /// Notes that the node has stored records, so that earlier copies of its data directory soon count as old.
@@ -266,7 +275,9 @@ impl Quorum {
             .and_then(|reason| reason.clone());
         // Write the directory's state unchanged, so that the next process knows it. If this fails, the other nodes tell that process again.
         let _ = data_dir.save(|_| {}).await;
-        QuorumError::Halted { reason: reason.unwrap_or_default() }
+        QuorumError::Halted {
+            reason: reason.unwrap_or_default(),
+        }
     }
 
     /// Asks which nodes are left of a cluster without a majority.
@@ -406,7 +417,11 @@ impl Quorum {
 
         self.announce_shutdown().await;
         self.link().close();
-        let _ = self.inner.writer.run(|done| WriterCommand::Stop { done }).await;
+        let _ = self
+            .inner
+            .writer
+            .run(|done| WriterCommand::Stop { done })
+            .await;
         // The thread has replied to `Stop` and is about to exit.
         running.writer.join();
 

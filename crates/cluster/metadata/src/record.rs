@@ -555,13 +555,13 @@ impl ElectionState {
             partition,
             safety,
         });
-        state_record.into_iter().chain(
-            (losses != before.losses).then_some(MetadataRecord::Losses {
+        state_record
+            .into_iter()
+            .chain((losses != before.losses).then_some(MetadataRecord::Losses {
                 topic,
                 partition,
                 losses,
-            }),
-        )
+            }))
     }
 }
 
@@ -571,6 +571,8 @@ mod tests;
 impl crate::image::topic::TopicImage {
     /// The records that restore the topic's history of added partitions.
     pub(crate) fn partition_increase_records(&self) -> impl Iterator<Item = MetadataRecord> {
-        self.partition_increases.iter().map(|growth| MetadataRecord::Growth(self.id, *growth))
+        self.partition_increases
+            .iter()
+            .map(|growth| MetadataRecord::Growth(self.id, *growth))
     }
 }

@@ -46,7 +46,9 @@ impl Image {
     #[must_use]
     pub fn with_fenced(&self, node: NodeId) -> Image {
         let mut image = self.clone();
-        Arc::make_mut(&mut image.brokers).entry(node).and_modify(|broker| broker.fenced = true);
+        Arc::make_mut(&mut image.brokers)
+            .entry(node)
+            .and_modify(|broker| broker.fenced = true);
         image
     }
 
@@ -56,7 +58,10 @@ impl Image {
         let mut touched = TouchedItems::default();
         for record in records {
             next.replay(record, &mut touched)
-                .map_err(|reason| ReplayError { version: self.version, reason })?;
+                .map_err(|reason| ReplayError {
+                    version: self.version,
+                    reason,
+                })?;
         }
         next.version += 1;
         let delta = Delta::between_touched(self, &next, &touched);
@@ -72,7 +77,13 @@ impl Image {
         let mut touched = TouchedItems::default();
         for record in records {
             if let Err(reason) = self.replay(record, &mut touched) {
-                panic!("{}", ReplayError { version: self.version, reason });
+                panic!(
+                    "{}",
+                    ReplayError {
+                        version: self.version,
+                        reason
+                    }
+                );
             }
         }
     }
@@ -157,18 +168,35 @@ impl Image {
                     mirror: image.mirror.take(),
                 };
             }
-            MetadataRecord::Safety { topic, partition, safety } => {
+            MetadataRecord::Safety {
+                topic,
+                partition,
+                safety,
+            } => {
                 touched.topics.insert(*topic);
                 let current = &mut self.partition_mut(*topic, *partition)?.election_state;
-                *current = ElectionState { losses: current.losses, ..safety.clone() };
+                *current = ElectionState {
+                    losses: current.losses,
+                    ..safety.clone()
+                };
             }
-            MetadataRecord::Losses { topic, partition, losses } => {
+            MetadataRecord::Losses {
+                topic,
+                partition,
+                losses,
+            } => {
                 touched.topics.insert(*topic);
-                self.partition_mut(*topic, *partition)?.election_state.losses = *losses;
+                self.partition_mut(*topic, *partition)?
+                    .election_state
+                    .losses = *losses;
             }
             MetadataRecord::BackedUp(time_ms) => self.backed_up_ms = Some(*time_ms),
             MetadataRecord::BucketFolder(id) => self.bucket_prefix = Some(*id),
-            MetadataRecord::Remote { topic, partition, remote } => {
+            MetadataRecord::Remote {
+                topic,
+                partition,
+                remote,
+            } => {
                 touched.topics.insert(*topic);
                 self.partition_mut(*topic, *partition)?.remote = Some(Arc::new((**remote).clone()));
             }
@@ -182,7 +210,10 @@ impl Image {
                     }
                 }
             }
-            MetadataRecord::Discarded { generation, has_objects } => {
+            MetadataRecord::Discarded {
+                generation,
+                has_objects,
+            } => {
                 let entries = Arc::make_mut(&mut self.discarded_generations);
                 if *has_objects {
                     entries.insert(*generation)
@@ -201,7 +232,11 @@ impl Image {
                 touched.topics.insert(*topic);
                 self.topic_mut(*topic)?.mirror = mirror.clone().map(Arc::from);
             }
-            MetadataRecord::MirroredPartition { topic, partition, mirror } => {
+            MetadataRecord::MirroredPartition {
+                topic,
+                partition,
+                mirror,
+            } => {
                 touched.topics.insert(*topic);
                 self.partition_mut(*topic, *partition)?.mirror = mirror.clone().map(Arc::from);
             }
@@ -223,8 +258,12 @@ impl Image {
                 Arc::make_mut(&mut self.deleted_names).push_back(name.as_str().into());
             }
             MetadataRecord::OffsetsReused { topic, time_ms } => {
-                let newest_ms = self.offsets_reused_ms(topic).unwrap_or(*time_ms).max(*time_ms);
-                self.offsets_reused_ms.insert(topic.as_str().into(), newest_ms);
+                let newest_ms = self
+                    .offsets_reused_ms(topic)
+                    .unwrap_or(*time_ms)
+                    .max(*time_ms);
+                self.offsets_reused_ms
+                    .insert(topic.as_str().into(), newest_ms);
             }
             MetadataRecord::DeletedTopic { id } => self.remember_deleted_id(*id),
             MetadataRecord::Service { node, service } => self.set_service_state(*node, *service),
@@ -239,7 +278,11 @@ impl Image {
                 touched.topics.insert(*topic);
                 self.topic_mut(*topic)?.placement_mode = *placing;
             }
-            MetadataRecord::Reassignment { topic, partition, reassignment } => {
+            MetadataRecord::Reassignment {
+                topic,
+                partition,
+                reassignment,
+            } => {
                 touched.topics.insert(*topic);
                 let entries = &mut self.topic_mut(*topic)?.reassignments;
                 match reassignment {
@@ -261,11 +304,18 @@ impl Image {
                 touched.topics.insert(*topic);
                 self.topic_mut(*topic)?.has_fixed_replication_factor = true;
             }
-            MetadataRecord::PartitionDirectory { topic, partition, node, directory } => {
+            MetadataRecord::PartitionDirectory {
+                topic,
+                partition,
+                node,
+                directory,
+            } => {
                 touched.topics.insert(*topic);
                 let image = self.topic_mut(*topic)?;
                 if image.partition(*partition).is_none() {
-                    return Err(format!("directory of unknown partition {topic}-{partition}"));
+                    return Err(format!(
+                        "directory of unknown partition {topic}-{partition}"
+                    ));
                 }
                 image.directories.insert((*partition, *node), *directory);
             }
@@ -274,8 +324,10 @@ impl Image {
             }
             MetadataRecord::RemoveTopic { id } => {
                 touched.topics.insert(*id);
-                let topic =
-                    self.topics.remove(id).ok_or_else(|| format!("removal of unknown {id}"))?;
+                let topic = self
+                    .topics
+                    .remove(id)
+                    .ok_or_else(|| format!("removal of unknown {id}"))?;
                 self.topic_ids.remove(&*topic.name);
                 self.offsets_reused_ms.remove(&*topic.name);
                 self.remember_deleted_name(&topic);
@@ -283,8 +335,10 @@ impl Image {
                     Arc::make_mut(&mut self.policy).remove_copy_sources(&topic.name);
                 }
                 if self.bucket_prefix.is_some() && self.is_tiered(&topic) {
-                    Arc::make_mut(&mut self.discarded_generations)
-                        .insert(TierGeneration { topic: *id, number: topic.tier_generation });
+                    Arc::make_mut(&mut self.discarded_generations).insert(TierGeneration {
+                        topic: *id,
+                        number: topic.tier_generation,
+                    });
                 }
                 if self.topology.queue_of(*id).is_some()
                     || self.topology.queue_starts(*id).is_some()
@@ -294,12 +348,18 @@ impl Image {
                 }
 
                 self.configs
-                    .remove(&crate::image::settings::ConfigResource::Topic(topic.name.to_string()));
+                    .remove(&crate::image::settings::ConfigResource::Topic(
+                        topic.name.to_string(),
+                    ));
                 if crate::legacy::remembers_deleted_ids(self) {
                     self.remember_deleted_id(*id);
                 }
             }
-            MetadataRecord::SetConfig { resource, key, value } => {
+            MetadataRecord::SetConfig {
+                resource,
+                key,
+                value,
+            } => {
                 touched.configs.insert(resource.clone());
                 match self.configs.get_mut(resource) {
                     Some(overrides) => {
@@ -354,14 +414,21 @@ impl Image {
             MetadataRecord::NodeEpoch { node, epoch } => {
                 Arc::make_mut(&mut self.node_epochs).insert(*node, *epoch);
             }
-            MetadataRecord::Lease { name, holder_and_end } => {
+            MetadataRecord::Lease {
+                name,
+                holder_and_end,
+            } => {
                 let leases = Arc::make_mut(&mut self.leases);
                 match holder_and_end {
                     Some(holder_and_end) => leases.insert(name.clone(), *holder_and_end),
                     None => leases.remove(name),
                 };
             }
-            MetadataRecord::StopReserved { node, epoch, until_ms } => {
+            MetadataRecord::StopReserved {
+                node,
+                epoch,
+                until_ms,
+            } => {
                 Arc::make_mut(&mut self.reserved_stops).insert(*node, (*epoch, *until_ms));
             }
             MetadataRecord::Demotion { node, symptom } => {
@@ -484,12 +551,17 @@ impl Image {
         partition: i32,
     ) -> Result<&mut PartitionImage, String> {
         let partitions = &mut self.topic_mut(topic)?.partitions;
-        let image = usize::try_from(partition).ok().and_then(|index| partitions.get_mut(index));
+        let image = usize::try_from(partition)
+            .ok()
+            .and_then(|index| partitions.get_mut(index));
         image.ok_or_else(|| format!("unknown partition {topic}-{partition}"))
     }
 
     fn topic_mut(&mut self, id: TopicId) -> Result<&mut TopicImage, String> {
-        let topic = self.topics.get_mut(&id).ok_or_else(|| format!("unknown topic {id}"))?;
+        let topic = self
+            .topics
+            .get_mut(&id)
+            .ok_or_else(|| format!("unknown topic {id}"))?;
         Ok(Arc::make_mut(topic))
     }
 

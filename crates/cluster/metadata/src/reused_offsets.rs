@@ -32,20 +32,31 @@ pub(crate) fn offset_reuse_records(
             MetadataRecord::RemoveTopic { id } => Some(*id),
             MetadataRecord::Losses { topic, .. } => Some(*topic),
             // A cluster's recovery records its losses without the controller, which then elects.
-            MetadataRecord::Safety { topic, partition, safety } => {
-                let earlier = &before.topic_by_id(*topic)?.partition(*partition)?.election_state;
+            MetadataRecord::Safety {
+                topic,
+                partition,
+                safety,
+            } => {
+                let earlier = &before
+                    .topic_by_id(*topic)?
+                    .partition(*partition)?
+                    .election_state;
                 (safety.unclean_epoch != earlier.unclean_epoch).then_some(*topic)
             }
-            MetadataRecord::MirroredPartition { topic, mirror: Some(mirror), .. } => {
-                (!mirror.is_read_only()).then_some(*topic)
-            }
+            MetadataRecord::MirroredPartition {
+                topic,
+                mirror: Some(mirror),
+                ..
+            } => (!mirror.is_read_only()).then_some(*topic),
             _ => None,
         })
         .collect();
     if affected_topics.is_empty() {
         return Vec::new();
     }
-    let Ok((after, _)) = before.try_apply(decision) else { return Vec::new() };
+    let Ok((after, _)) = before.try_apply(decision) else {
+        return Vec::new();
+    };
 
     let mut records = Vec::new();
     for id in affected_topics {
@@ -61,7 +72,10 @@ pub(crate) fn offset_reuse_records(
         // Each event needs a time of its own, also if the clock has gone back.
         let earlier_ms = before.offsets_reused_ms(&topic.name);
         let time_ms = earlier_ms.map_or(now_ms, |earlier| now_ms.max(earlier.saturating_add(1)));
-        records.push(MetadataRecord::OffsetsReused { topic: topic.name.to_string(), time_ms });
+        records.push(MetadataRecord::OffsetsReused {
+            topic: topic.name.to_string(),
+            time_ms,
+        });
     }
     records
 }

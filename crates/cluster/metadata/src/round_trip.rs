@@ -32,7 +32,9 @@ pub fn vote(bytes: &[u8]) -> Result<Vec<u8>, String> {
     let dir = Path::new("/");
     let env = sim.env();
     let path = dir.join("vote");
-    env.disk.replace(&path, bytes).map_err(|error| error.to_string())?;
+    env.disk
+        .replace(&path, bytes)
+        .map_err(|error| error.to_string())?;
     let read = vote::read(&*env.disk, dir).map_err(|error| error.to_string())?;
     vote_bytes(&read.ok_or("no vote")?)
 }
@@ -52,7 +54,11 @@ pub fn sample_incarnation() -> Vec<u8> {
     let incarnations = [(NodeId(1), 7), (NodeId(2), 1_000_003)].into();
     incarnation::encode(
         5,
-        &incarnation::IncarnationState { incarnations, created_ns: Some(1), ..Default::default() },
+        &incarnation::IncarnationState {
+            incarnations,
+            created_ns: Some(1),
+            ..Default::default()
+        },
     )
 }
 
@@ -61,7 +67,9 @@ fn vote_bytes(vote: &Vote) -> Result<Vec<u8>, String> {
     let dir = Path::new("/");
     let env = sim.env();
     vote::write(&*env.disk, dir, vote).map_err(|error| error.to_string())?;
-    env.disk.read(&dir.join("vote"), 4_096).map_err(|error| error.to_string())
+    env.disk
+        .read(&dir.join("vote"), 4_096)
+        .map_err(|error| error.to_string())
 }
 
 /// Round-trips a log segment: its header and the valid frames.
@@ -86,7 +94,9 @@ pub fn segment(bytes: &[u8]) -> Result<Vec<u8>, String> {
 
 fn sample_records() -> Vec<MetadataRecord> {
     vec![
-        MetadataRecord::ClusterId { id: "cluster".to_owned() },
+        MetadataRecord::ClusterId {
+            id: "cluster".to_owned(),
+        },
         MetadataRecord::ProducerIds { next: 1_000 },
     ]
 }
@@ -97,8 +107,12 @@ pub fn sample_snapshot() -> Vec<u8> {
     let (image, _) = Image::default().apply(&sample_records());
     let last = Some(log_id(1, NodeId(1), 7));
     let voters = StoredMembership::default();
-    Snapshot { last_log_id: last, voters, image: Arc::new(image.with_version(3, Some(NodeId(1)))) }
-        .encode()
+    Snapshot {
+        last_log_id: last,
+        voters,
+        image: Arc::new(image.with_version(3, Some(NodeId(1)))),
+    }
+    .encode()
 }
 
 /// A vote.
@@ -110,9 +124,19 @@ pub fn sample_vote() -> Vec<u8> {
 /// A segment with one frame of two entries.
 #[must_use]
 pub fn sample_segment() -> Vec<u8> {
-    let header = Header { sequence: 1, roll_reason: RollReason::Full, previous: None };
-    let entry = |index, payload| Entry { log_id: log_id(1, NodeId(1), index), payload };
+    let header = Header {
+        sequence: 1,
+        roll_reason: RollReason::Full,
+        previous: None,
+    };
+    let entry = |index, payload| Entry {
+        log_id: log_id(1, NodeId(1), index),
+        payload,
+    };
     let batch = Batch::new(0, Arc::new(sample_records()));
-    let entries = [entry(1, EntryPayload::Blank), entry(2, EntryPayload::Normal(batch))];
+    let entries = [
+        entry(1, EntryPayload::Blank),
+        entry(2, EntryPayload::Normal(batch)),
+    ];
     [header.encode(), segment::encode_frame(&entries)].concat()
 }

@@ -71,7 +71,10 @@ impl ElectionState {
     /// recorded.
     #[must_use]
     pub fn may_be_truncated_after(&self, epoch: LeaderEpoch) -> bool {
-        self.unclean_epoch.max(self.log_comparison_epoch).max(self.losses.last) > epoch.0
+        self.unclean_epoch
+            .max(self.log_comparison_epoch)
+            .max(self.losses.last)
+            > epoch.0
     }
 
     /// The leader epoch to assume for a stored offset that has none; `None` if it needs no check. From the first loss on, all
@@ -116,6 +119,9 @@ impl ElectionState {
     /// The state once all replicas have passed `offset`.
     #[must_use]
     pub fn with_replicated_offset(&self, offset: Offset) -> ElectionState {
-        ElectionState { replicated_offset: self.replicated_offset.max(offset.0), ..self.clone() }
+        ElectionState {
+            replicated_offset: self.replicated_offset.max(offset.0),
+            ..self.clone()
+        }
     }
 }

@@ -42,7 +42,9 @@ impl<T> SharedList<T> {
     /// The number of values.
     #[must_use]
     pub fn len(&self) -> usize {
-        let Some((last, full)) = self.chunks.split_last() else { return 0 };
+        let Some((last, full)) = self.chunks.split_last() else {
+            return 0;
+        };
         full.len() * CHUNK_MAX + last.len()
     }
 

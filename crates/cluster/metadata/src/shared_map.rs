@@ -23,7 +23,10 @@ pub(crate) struct SharedMap<K, V> {
 
 impl<K, V> Default for SharedMap<K, V> {
     fn default() -> Self {
-        SharedMap { chunks: Arc::new(Vec::new()), len: 0 }
+        SharedMap {
+            chunks: Arc::new(Vec::new()),
+            len: 0,
+        }
     }
 }
 
@@ -46,7 +49,10 @@ impl<K, V> SharedMap<K, V> {
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
-        self.chunks.iter().flat_map(|chunk| chunk.iter()).map(|(key, value)| (key, value))
+        self.chunks
+            .iter()
+            .flat_map(|chunk| chunk.iter())
+            .map(|(key, value)| (key, value))
     }
 
     /// Iterates from the first key for which `is_before` is false. `is_before` must be true for a prefix of the sorted keys.
@@ -58,10 +64,13 @@ impl<K, V> SharedMap<K, V> {
             .chunks
             .partition_point(|chunk| chunk.last().is_some_and(|(key, _)| is_before(key)));
         let mut chunks = self.chunks[chunk_index..].iter();
-        let first = chunks
-            .next()
-            .map_or(&[][..], |chunk| &chunk[chunk.partition_point(|(key, _)| is_before(key))..]);
-        first.iter().chain(chunks.flat_map(|chunk| chunk.iter())).map(|(key, value)| (key, value))
+        let first = chunks.next().map_or(&[][..], |chunk| {
+            &chunk[chunk.partition_point(|(key, _)| is_before(key))..]
+        });
+        first
+            .iter()
+            .chain(chunks.flat_map(|chunk| chunk.iter()))
+            .map(|(key, value)| (key, value))
     }
 }
 
@@ -72,7 +81,11 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
         K: Borrow<Q>,
     {
         self.chunks
-            .partition_point(|chunk| chunk.first().is_some_and(|(first, _)| first.borrow() <= key))
+            .partition_point(|chunk| {
+                chunk
+                    .first()
+                    .is_some_and(|(first, _)| first.borrow() <= key)
+            })
             .saturating_sub(1)
     }
 
@@ -81,7 +94,9 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
         K: Borrow<Q>,
     {
         let chunk = self.chunks.get(self.chunk_of(key))?;
-        let index = chunk.binary_search_by(|(other, _)| other.borrow().cmp(key)).ok()?;
+        let index = chunk
+            .binary_search_by(|(other, _)| other.borrow().cmp(key))
+            .ok()?;
         chunk.get(index).map(|(_, value)| value)
     }
 
@@ -112,15 +127,20 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
 
         let chunk = Arc::make_mut(chunk);
         match chunk.binary_search_by(|(other, _)| other.cmp(&key)) {
-            Ok(index) => chunk.get_mut(index).map(|(_, old)| std::mem::replace(old, value)),
+            Ok(index) => chunk
+                .get_mut(index)
+                .map(|(_, old)| std::mem::replace(old, value)),
             Err(index) => {
                 chunk.insert(index, (key, value));
                 self.len += 1;
                 if chunk.len() > CHUNK_MAX {
                     // Keep chunks full when keys are inserted in ascending order; split in half
                     // otherwise.
-                    let split_index =
-                        if index + 1 == chunk.len() { CHUNK_MAX } else { CHUNK_MAX / 2 };
+                    let split_index = if index + 1 == chunk.len() {
+                        CHUNK_MAX
+                    } else {
+                        CHUNK_MAX / 2
+                    };
                     let upper = chunk.split_off(split_index);
                     chunks.insert(chunk_index + 1, Arc::new(upper));
                 }

@@ -32,7 +32,10 @@ pub enum SafestValue {
 
 /// The settings. `log.retention.ms` stands for those in minutes and hours too.
 pub const SHARED_SETTINGS: [(&str, SafestValue); 22] = [
-    ("errors.deadletterqueue.topic.name.prefix", SafestValue::Frequent),
+    (
+        "errors.deadletterqueue.topic.name.prefix",
+        SafestValue::Frequent,
+    ),
     ("group.share.delivery.count.limit", SafestValue::Highest),
     ("group.share.max.delivery.count.limit", SafestValue::Highest),
     ("log.cleaner.delete.retention.ms", SafestValue::Highest),
@@ -76,16 +79,22 @@ impl SafestValue {
             SafestValue::Word(word) => Some(word),
             SafestValue::CommonPolicies => {
                 let is_common = |policy: &&str| all().all(|list| list.contains(policy));
-                Some(match ["compact", "delete"].map(|policy| is_common(&policy)) {
-                    [true, true] => "compact,delete",
-                    [true, false] => "compact",
-                    [false, true] => "delete",
-                    [false, false] => "",
-                })
+                Some(
+                    match ["compact", "delete"].map(|policy| is_common(&policy)) {
+                        [true, true] => "compact,delete",
+                        [true, false] => "compact",
+                        [false, true] => "delete",
+                        [false, false] => "",
+                    },
+                )
             }
             // The most frequent value wins, then the longest, then the first in order.
             SafestValue::Frequent => all().max_by_key(|value| {
-                (all().filter(|other| other == value).count(), value.len(), Reverse(*value))
+                (
+                    all().filter(|other| other == value).count(),
+                    value.len(),
+                    Reverse(*value),
+                )
             }),
         }
     }
@@ -110,7 +119,10 @@ impl Image {
     ) -> Option<&'a str> {
         let (_, safest) = SHARED_SETTINGS.iter().find(|(name, _)| *name == key)?;
         let agreed = self.agreed_settings.get(key)?;
-        let others = self.brokers().map(|broker| broker.id).filter(|other| *other != node);
+        let others = self
+            .brokers()
+            .map(|broker| broker.id)
+            .filter(|other| *other != node);
         let values = others.map(|other| self.dynamic_override(other, key).unwrap_or(agreed));
         safest.choose(&Vec::from_iter(values.chain([value])))
     }
@@ -135,11 +147,15 @@ impl Image {
         let differing = SHARED_SETTINGS.iter().filter_map(|&(key, _)| {
             let shared = self.shared_setting(key)?;
             let differs = |node: &NodeId| {
-                let node_value =
-                    self.dynamic_override(*node, key).or_else(|| self.start_setting(*node, key));
+                let node_value = self
+                    .dynamic_override(*node, key)
+                    .or_else(|| self.start_setting(*node, key));
                 node_value.is_some_and(|node_value| node_value != shared)
             };
-            Some((key, Vec::from_iter(self.brokers().map(|broker| broker.id).filter(differs))))
+            Some((
+                key,
+                Vec::from_iter(self.brokers().map(|broker| broker.id).filter(differs)),
+            ))
         });
         differing.filter(|(_, nodes)| !nodes.is_empty()).collect()
     }
@@ -183,17 +199,22 @@ pub(crate) fn announce_settings(
     };
 
     for (key, safest) in SHARED_SETTINGS {
-        let Some(announced_values) =
-            image.brokers().map(|broker| announced_by(broker.id, key)).collect::<Option<Vec<_>>>()
+        let Some(announced_values) = image
+            .brokers()
+            .map(|broker| announced_by(broker.id, key))
+            .collect::<Option<Vec<_>>>()
         else {
             continue;
         };
 
-        let Some(safest_value) = safest.choose(&announced_values) else { continue };
+        let Some(safest_value) = safest.choose(&announced_values) else {
+            continue;
+        };
         let is_agreed = agreed.get(key).is_none_or(|old| {
             // A node that has always differed may be the last one left, after a removal or a recovery.
-            let is_edited =
-                image.start_setting(node, key).is_some_and(|before| before != safest_value);
+            let is_edited = image
+                .start_setting(node, key)
+                .is_some_and(|before| before != safest_value);
             let retains_more = safest.choose(&[old, safest_value]) == Some(safest_value);
             let has_omitted = |other| {
                 announced_by(other, OMITTED_SETTINGS_KEY).is_some_and(|list| has_item(list, key))
@@ -216,8 +237,11 @@ pub(crate) fn announce_settings(
         }
     }
 
-    let start_record = (image.start_settings.get(&node) != Some(values))
-        .then(|| MetadataRecord::StartSettings { node, values: values.clone() });
+    let start_record =
+        (image.start_settings.get(&node) != Some(values)).then(|| MetadataRecord::StartSettings {
+            node,
+            values: values.clone(),
+        });
     start_record
         .into_iter()
         .chain((agreed != *image.agreed_settings).then_some(MetadataRecord::AgreedSettings(agreed)))
@@ -239,7 +263,9 @@ fn unmaps_topic(image: &Image, key: &str, old: &str, new: &str) -> bool {
 pub fn unmapped_topics<'a>(key: &str, old: &'a str, new: &str) -> Vec<&'a str> {
     fn prefix_by_topic(rules: &str) -> BTreeMap<&str, &str> {
         let pairs = rules.split(',').filter_map(|rule| rule.rsplit_once('='));
-        pairs.map(|(prefix, topic)| (topic.trim(), trim_mqtt_prefix(prefix))).collect()
+        pairs
+            .map(|(prefix, topic)| (topic.trim(), trim_mqtt_prefix(prefix)))
+            .collect()
     }
 
     match key {
@@ -258,7 +284,10 @@ pub fn unmapped_topics<'a>(key: &str, old: &'a str, new: &str) -> Vec<&'a str> {
 #[must_use]
 pub fn trim_mqtt_prefix(prefix: &str) -> &str {
     let prefix = prefix.trim();
-    prefix.strip_suffix("/#").or(prefix.strip_suffix('/')).unwrap_or(prefix)
+    prefix
+        .strip_suffix("/#")
+        .or(prefix.strip_suffix('/'))
+        .unwrap_or(prefix)
 }
 
 /// The records that keep cluster-wide settings in force when the brokers that do not pass `stays` leave. If a setting's value comes from an override of such a broker, that value becomes the default for all.
@@ -268,8 +297,9 @@ pub(crate) fn preserve_shared_settings(
 ) -> Vec<MetadataRecord> {
     let records = SHARED_SETTINGS.iter().filter_map(|&(key, _)| {
         let value = image.shared_setting(key)?;
-        let mut broker_overrides =
-            image.brokers().map(|broker| image.config(&ConfigResource::Broker(broker.id)));
+        let mut broker_overrides = image
+            .brokers()
+            .map(|broker| image.config(&ConfigResource::Broker(broker.id)));
         let is_set = broker_overrides.any(|config| {
             config
                 .and_then(|overrides| overrides.get(key))

@@ -74,7 +74,11 @@ impl RemoteLogRange {
         match new_start.0 {
             start if start <= self.start => self.clone(),
             // The age and size of the oldest object are unknown after a trim.
-            start if start < self.end => RemoteLogRange { start, oldest: None, ..self.clone() },
+            start if start < self.end => RemoteLogRange {
+                start,
+                oldest: None,
+                ..self.clone()
+            },
             // Nothing is left, so the manifest goes too, which is a new revision.
             _ => RemoteLogRange::empty(self.revision + 1, new_start),
         }

@@ -12,7 +12,10 @@ use crate::limits::TOPIC_NAME_CHARS_MAX;
 pub fn check_topic_name(name: &str) -> Result<(), ControllerError> {
     let reject = |reason: String| {
         // The name may be of any length, so the error has only its beginning.
-        Err(ControllerError::InvalidTopicName { name: name.chars().take(300).collect(), reason })
+        Err(ControllerError::InvalidTopicName {
+            name: name.chars().take(300).collect(),
+            reason,
+        })
     };
     match name {
         "" => reject("the empty string is not allowed".to_owned()),
@@ -37,7 +40,9 @@ pub(crate) fn find_colliding_topic<'a>(image: &'a Image, name: &str) -> Option<&
     if !name.contains(['.', '_']) {
         return None;
     }
-    image.topic_names().find(|other| *other != name && same_but_for_dots(other, name))
+    image
+        .topic_names()
+        .find(|other| *other != name && same_but_for_dots(other, name))
 }
 
 /// Whether two names are equal after replacing `.` with `_`.

@@ -56,14 +56,30 @@ pub struct Page {
 
 /// A call. Where a subject is optional, `None` is the whole registry.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "the fields are the parameters of Confluent's API")]
+#[expect(
+    missing_docs,
+    reason = "the fields are the parameters of Confluent's API"
+)]
 pub enum RegistryCall {
     /// Adds a version, unless the subject has the schema. Gives a [`crate::Version`].
-    Register { subject: String, submission: Submission, normalize: bool },
+    Register {
+        subject: String,
+        submission: Submission,
+        normalize: bool,
+    },
     /// Gives the [`crate::Version`] that has this schema.
-    LookUp { subject: String, submission: Submission, normalize: bool, shown: DeletedFilter },
+    LookUp {
+        subject: String,
+        submission: Submission,
+        normalize: bool,
+        shown: DeletedFilter,
+    },
     /// Gives the newest [`crate::Version`] whose metadata has all these properties.
-    WithMetadata { subject: String, properties: Vec<(String, String)>, shown: DeletedFilter },
+    WithMetadata {
+        subject: String,
+        properties: Vec<(String, String)>,
+        shown: DeletedFilter,
+    },
     /// Gives a [`crate::CompatibilityResult`] against one version, or against those that `Register` would check.
     Check {
         subject: String,
@@ -72,15 +88,33 @@ pub enum RegistryCall {
         against: Option<VersionSelector>,
     },
     /// Gives the names of the subjects that the caller may describe.
-    Subjects { prefix: String, shown: DeletedFilter },
+    Subjects {
+        prefix: String,
+        shown: DeletedFilter,
+    },
     /// Gives the numbers of a subject's versions.
-    Versions { subject: String, shown: DeletedFilter },
+    Versions {
+        subject: String,
+        shown: DeletedFilter,
+    },
     /// Gives a [`crate::Version`].
-    Version { subject: String, which: VersionSelector, shown: DeletedFilter },
+    Version {
+        subject: String,
+        which: VersionSelector,
+        shown: DeletedFilter,
+    },
     /// Gives the [`crate::Version`]s of many subjects.
-    All { prefix: String, shown: DeletedFilter, latest_only: bool, page: Page },
+    All {
+        prefix: String,
+        shown: DeletedFilter,
+        latest_only: bool,
+        page: Page,
+    },
     /// Gives the ids of the schemas that refer to a version.
-    Referrers { subject: String, which: VersionSelector },
+    Referrers {
+        subject: String,
+        which: VersionSelector,
+    },
     /// Gives a [`crate::SchemaDefinition`].
     Schema { mark: SchemaId },
     /// Gives a [`crate::SchemaWithImports`].
@@ -92,17 +126,34 @@ pub enum RegistryCall {
     /// Gives the numbers of the deleted versions.
     DeleteSubject { subject: String, permanent: bool },
     /// Gives the number of the deleted version.
-    DeleteVersion { subject: String, which: VersionSelector, permanent: bool },
+    DeleteVersion {
+        subject: String,
+        which: VersionSelector,
+        permanent: bool,
+    },
     /// Gives a [`Config`].
-    Config { subject: Option<String>, default_to_global: bool },
+    Config {
+        subject: Option<String>,
+        default_to_global: bool,
+    },
     /// Changes the fields that are set. Gives the [`Config`] back.
-    SetConfig { subject: Option<String>, config: Config },
+    SetConfig {
+        subject: Option<String>,
+        config: Config,
+    },
     /// Gives the [`Config`] that was removed.
     DeleteConfig { subject: Option<String> },
     /// Gives a [`crate::ModeView`].
-    Mode { subject: Option<String>, default_to_global: bool },
+    Mode {
+        subject: Option<String>,
+        default_to_global: bool,
+    },
     /// Gives the new [`crate::ModeView`]. Without `force`, only a subject or registry without live versions can enter the mode IMPORT.
-    SetMode { subject: Option<String>, mode: Mode, force: bool },
+    SetMode {
+        subject: Option<String>,
+        mode: Mode,
+        force: bool,
+    },
     /// Gives the [`crate::ModeView`] that was removed.
     DeleteMode { subject: Option<String> },
 }

@@ -43,7 +43,9 @@ impl Registry {
 
     fn versions_in_scope(&self) -> impl Iterator<Item = (&String, &VersionEntry)> {
         self.acl_scope.iter().flat_map(|prefix| {
-            let from = self.subjects.range::<String, _>((Included(prefix), Unbounded));
+            let from = self
+                .subjects
+                .range::<String, _>((Included(prefix), Unbounded));
             let subjects = from.take_while(move |(subject, _)| subject.starts_with(prefix));
             subjects.flat_map(|(name, versions)| versions.values().map(move |entry| (name, entry)))
         })
@@ -51,13 +53,22 @@ impl Registry {
 
     /// The memory of the versions, schemas and settings in the current request's scope: the subjects with the prefix that one ACL allows.
     fn bytes_in_scope(&self) -> usize {
-        let Some(prefix) = &self.acl_scope else { return 0 };
+        let Some(prefix) = &self.acl_scope else {
+            return 0;
+        };
         // A version stores its subject's name in two maps.
-        let version_sizes = self.versions_in_scope().map(|(subject, _)| 2 * subject.len());
+        let version_sizes = self
+            .versions_in_scope()
+            .map(|(subject, _)| 2 * subject.len());
         let ids = BTreeSet::from_iter(self.versions_in_scope().map(|(_, entry)| entry.id));
-        let schema_sizes =
-            ids.into_iter().map(|id| self.schema_body(id).map_or(0, SchemaBody::memory_bytes));
-        let settings = self.settings.keys().flatten().filter(|subject| subject.starts_with(prefix));
+        let schema_sizes = ids
+            .into_iter()
+            .map(|id| self.schema_body(id).map_or(0, SchemaBody::memory_bytes));
+        let settings = self
+            .settings
+            .keys()
+            .flatten()
+            .filter(|subject| subject.starts_with(prefix));
         version_sizes
             .chain(schema_sizes)
             .chain(settings.map(String::len))

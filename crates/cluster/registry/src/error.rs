@@ -45,12 +45,19 @@ impl RegistryErrorCode {
 
     /// An error with this code.
     pub fn with_message(self, message: impl Display) -> SchemaRegistryError {
-        SchemaRegistryError { error_code: self, message: message.to_string() }
+        SchemaRegistryError {
+            error_code: self,
+            message: message.to_string(),
+        }
     }
 
     /// Fails with this code unless a condition holds.
     pub fn ensure(self, condition: bool, message: impl Display) -> Result<(), SchemaRegistryError> {
-        if condition { Ok(()) } else { Err(self.with_message(message)) }
+        if condition {
+            Ok(())
+        } else {
+            Err(self.with_message(message))
+        }
     }
 }
 

@@ -68,7 +68,11 @@ impl Registry {
         let numbers = Vec::from_iter(self.versions(subject, filter).map(|(version, _)| version));
         let exists = !numbers.is_empty()
             || filter == DeletedFilter::Deleted && self.subjects.contains_key(subject);
-        if exists { Ok(numbers) } else { Err(subject_not_found(subject)) }
+        if exists {
+            Ok(numbers)
+        } else {
+            Err(subject_not_found(subject))
+        }
     }
 
     /// Finds a numbered or the latest version of a subject. `filter` says whether soft-deleted versions count.
@@ -78,11 +82,16 @@ impl Registry {
         selector: VersionSelector,
         filter: DeletedFilter,
     ) -> Result<VersionWithEntry, SchemaRegistryError> {
-        let latest =
-            self.versions(subject, filter).next_back().ok_or_else(|| subject_not_found(subject))?;
-        let VersionSelector::Number(version) = selector else { return Ok(latest) };
-        let entry =
-            self.version_entry(subject, version).filter(|entry| filter.includes(entry.is_deleted));
+        let latest = self
+            .versions(subject, filter)
+            .next_back()
+            .ok_or_else(|| subject_not_found(subject))?;
+        let VersionSelector::Number(version) = selector else {
+            return Ok(latest);
+        };
+        let entry = self
+            .version_entry(subject, version)
+            .filter(|entry| filter.includes(entry.is_deleted));
         entry.map(|entry| (version, entry)).ok_or_else(|| {
             RegistryErrorCode::NO_VERSION.with_message(format_args!("Version {version} not found."))
         })
@@ -97,13 +106,18 @@ impl Registry {
         filter: DeletedFilter,
     ) -> Option<VersionWithEntry> {
         let is_same = |(_, entry): &VersionWithEntry| {
-            self.schemas.get(&entry.id).is_some_and(|schema| schema.digest == *digest)
+            self.schemas
+                .get(&entry.id)
+                .is_some_and(|schema| schema.digest == *digest)
         };
         let is_same_inlined = |(_, entry): &VersionWithEntry| {
-            self.schema_body(entry.id).is_ok_and(|body| body.inlined_digest == Some(*digest))
+            self.schema_body(entry.id)
+                .is_ok_and(|body| body.inlined_digest == Some(*digest))
         };
         let versions = || self.versions(subject, filter);
-        versions().rfind(is_same).or_else(|| versions().rfind(is_same_inlined))
+        versions()
+            .rfind(is_same)
+            .or_else(|| versions().rfind(is_same_inlined))
     }
 
     /// Replies with the version of `subject` whose schema has this digest.
@@ -132,7 +146,9 @@ impl Registry {
         self.find_version(subject, VersionSelector::Latest, filter)?;
         let has_all = |metadata: &str| {
             let metadata: serde_json::Value = serde_json::from_str(metadata).unwrap_or_default();
-            properties.iter().all(|(key, value)| metadata["properties"][key] == *value)
+            properties
+                .iter()
+                .all(|(key, value)| metadata["properties"][key] == *value)
         };
         let matching = self.versions(subject, filter).rfind(|(_, entry)| {
             self.schema_body(entry.id)
@@ -145,7 +161,10 @@ impl Registry {
     }
 
     pub(crate) fn schema_body(&self, id: i32) -> Result<&SchemaBody, SchemaRegistryError> {
-        let body = self.schemas.get(&id).and_then(|schema| schema.body.as_ref());
+        let body = self
+            .schemas
+            .get(&id)
+            .and_then(|schema| schema.body.as_ref());
         body.ok_or_else(|| schema_not_found(SchemaId::Id(id)))
     }
 
@@ -156,8 +175,15 @@ impl Registry {
             id,
             guid: self.schemas.get(&id).map(|schema| schema.guid),
             schema_type: body.format,
-            references: body.references.iter().map(|(reference, _)| reference.clone()).collect(),
-            metadata: body.metadata.as_deref().and_then(|json| serde_json::from_str(json).ok()),
+            references: body
+                .references
+                .iter()
+                .map(|(reference, _)| reference.clone())
+                .collect(),
+            metadata: body
+                .metadata
+                .as_deref()
+                .and_then(|json| serde_json::from_str(json).ok()),
             rule_set: None,
             schema: body.text.clone(),
         })
@@ -179,14 +205,20 @@ impl Registry {
     }
 
     fn subjects_with_prefix<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a String> {
-        let from = self.subjects.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
-        from.map(|(subject, _)| subject).take_while(move |subject| subject.starts_with(prefix))
+        let from = self
+            .subjects
+            .range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
+        from.map(|(subject, _)| subject)
+            .take_while(move |subject| subject.starts_with(prefix))
     }
 
     /// Replies with the subjects that begin with `prefix`. A subject counts as soft-deleted if it has no live version.
     pub(crate) fn list_subjects(&self, prefix: &str, filter: DeletedFilter) -> Reply {
-        let is_deleted =
-            |name: &str| self.versions(name, DeletedFilter::Live).next_back().is_none();
+        let is_deleted = |name: &str| {
+            self.versions(name, DeletedFilter::Live)
+                .next_back()
+                .is_none()
+        };
         Reply::Names(
             self.subjects_with_prefix(prefix)
                 .filter(|subject| filter.includes(is_deleted(subject)))
@@ -205,8 +237,10 @@ impl Registry {
         let mut version_refs = Vec::new();
         for subject in self.subjects_with_prefix(prefix) {
             let mut versions = self.versions(subject, filter);
-            let with_subject =
-                |(version, _)| SubjectVersionRef { subject: subject.clone(), version };
+            let with_subject = |(version, _)| SubjectVersionRef {
+                subject: subject.clone(),
+                version,
+            };
             if latest_only {
                 version_refs.extend(versions.next_back().map(with_subject));
             } else {
@@ -224,9 +258,13 @@ impl Registry {
         let mut versions = Vec::new();
         let mut bytes = 0;
         for SubjectVersionRef { subject, version } in requested {
-            let Some(entry) = self.version_entry(subject, *version) else { continue };
+            let Some(entry) = self.version_entry(subject, *version) else {
+                continue;
+            };
             // The schema's record may have been lost to damage in the log.
-            let Ok(body) = self.schema_body(entry.id) else { continue };
+            let Ok(body) = self.schema_body(entry.id) else {
+                continue;
+            };
             bytes += body.memory_bytes();
             RegistryErrorCode::TOO_LARGE.ensure(
                 bytes <= ANSWER_BYTES_MAX,
@@ -245,19 +283,31 @@ impl Registry {
         id: i32,
     ) -> impl Iterator<Item = (&SubjectVersionRef, bool)> {
         // The index is sorted by schema id; start at the lowest possible entry for `id`.
-        let from = self
-            .versions_by_schema
-            .range((id, SubjectVersionRef { subject: String::new(), version: 0 })..);
-        from.take_while(move |(schema_id, _)| *schema_id == id).map(|(_, usage)| {
-            let entry = self.version_entry(&usage.subject, usage.version);
-            (usage, entry.is_some_and(|entry| entry.is_deleted))
-        })
+        let from = self.versions_by_schema.range(
+            (
+                id,
+                SubjectVersionRef {
+                    subject: String::new(),
+                    version: 0,
+                },
+            )..,
+        );
+        from.take_while(move |(schema_id, _)| *schema_id == id)
+            .map(|(_, usage)| {
+                let entry = self.version_entry(&usage.subject, usage.version);
+                (usage, entry.is_some_and(|entry| entry.is_deleted))
+            })
     }
 
     /// The ids of the schemas that refer to a version.
     pub(crate) fn referrers_of(&self, subject: &str, version: i32) -> impl Iterator<Item = i32> {
-        let target = SubjectVersionRef { subject: subject.to_owned(), version };
-        self.referrers.range((target.clone(), 0)..=(target, i32::MAX)).map(|(_, id)| *id)
+        let target = SubjectVersionRef {
+            subject: subject.to_owned(),
+            version,
+        };
+        self.referrers
+            .range((target.clone(), 0)..=(target, i32::MAX))
+            .map(|(_, id)| *id)
     }
 
     /// Replies with the ids of the schemas that refer to a version, and have a version that is not soft-deleted.
@@ -269,21 +319,25 @@ impl Registry {
         let (version, _) = self.find_version(subject, selector, DeletedFilter::All)?;
         let ids = self.referrers_of(subject, version);
         Ok(Reply::Numbers(
-            ids.filter(|id| self.versions_with_schema(*id).any(|(_, is_deleted)| !is_deleted))
-                .collect(),
+            ids.filter(|id| {
+                self.versions_with_schema(*id)
+                    .any(|(_, is_deleted)| !is_deleted)
+            })
+            .collect(),
         ))
     }
 
     /// Replies with the ids and GUIDs of a subject's live versions.
     pub(crate) fn live_schema_ids(&self, subject: &str) -> Reply {
         let schema_ids =
-            self.versions(subject, DeletedFilter::Live).flat_map(|(_, VersionEntry { id, .. })| {
-                self.schemas
-                    .get(&id)
-                    .map(|schema| SchemaId::Guid(schema.guid))
-                    .into_iter()
-                    .chain([SchemaId::Id(id)])
-            });
+            self.versions(subject, DeletedFilter::Live)
+                .flat_map(|(_, VersionEntry { id, .. })| {
+                    self.schemas
+                        .get(&id)
+                        .map(|schema| SchemaId::Guid(schema.guid))
+                        .into_iter()
+                        .chain([SchemaId::Id(id)])
+                });
         Reply::Marks(schema_ids.collect())
     }
 
@@ -297,16 +351,28 @@ impl Registry {
             SchemaId::Id(id) => id,
             SchemaId::Guid(guid) => {
                 // An import can bring one schema under several ids, and some may be deleted permanently.
-                let mut ids = self.by_guid.range((guid, 0)..=(guid, i32::MAX)).map(|(_, id)| *id);
+                let mut ids = self
+                    .by_guid
+                    .range((guid, 0)..=(guid, i32::MAX))
+                    .map(|(_, id)| *id);
                 ids.find(|id| self.schema_body(*id).is_ok())
                     .ok_or_else(|| schema_not_found(schema_id))?
             }
         };
 
-        let references = if with_imports { &self.schema_body(id)?.references[..] } else { &[] };
-        let ImportSet { imports, subjects, .. } = self.collect_imports(references)?;
+        let references = if with_imports {
+            &self.schema_body(id)?.references[..]
+        } else {
+            &[]
+        };
+        let ImportSet {
+            imports, subjects, ..
+        } = self.collect_imports(references)?;
         Ok(Reply::Schema {
-            bundle: SchemaWithImports { definition: self.definition(id)?, imports },
+            bundle: SchemaWithImports {
+                definition: self.definition(id)?,
+                imports,
+            },
             uses: self
                 .versions_with_schema(id)
                 .map(|(usage, is_deleted)| (usage.clone(), is_deleted))
@@ -329,20 +395,36 @@ impl Registry {
                 VersionSelector::Number(reference.version)
             };
             let (version, entry) = self
-                .find_version(&reference.subject, selector, self.referable_versions(subject))
+                .find_version(
+                    &reference.subject,
+                    selector,
+                    self.referable_versions(subject),
+                )
                 .map_err(|error| {
                     RegistryErrorCode::BAD_SCHEMA.with_message(format_args!(
                         "Invalid schema: its reference '{}' names no schema. {error}",
                         reference.name
                     ))
                 })?;
-            Ok((Reference { version, ..reference }, entry.id))
+            Ok((
+                Reference {
+                    version,
+                    ..reference
+                },
+                entry.id,
+            ))
         };
 
-        let pinned =
-            references.into_iter().map(with_id).collect::<Result<Vec<_>, SchemaRegistryError>>()?;
-        let ImportSet { imports, subjects, ids_by_name: imported, .. } =
-            self.collect_imports(&pinned)?;
+        let pinned = references
+            .into_iter()
+            .map(with_id)
+            .collect::<Result<Vec<_>, SchemaRegistryError>>()?;
+        let ImportSet {
+            imports,
+            subjects,
+            ids_by_name: imported,
+            ..
+        } = self.collect_imports(&pinned)?;
         let (references, referenced_ids) = pinned.into_iter().unzip();
         Ok(Reply::Resolved(ResolvedReferences {
             references,
@@ -359,7 +441,8 @@ impl Registry {
         references: &[(Reference, i32)],
     ) -> Result<ImportSet, SchemaRegistryError> {
         let mut imports = ImportSet::default();
-        self.collect_imports_into(references, &mut imports).map(|()| imports)
+        self.collect_imports_into(references, &mut imports)
+            .map(|()| imports)
     }
 
     /// Adds the schemas that `references` lead to, each after its own imports. The limit on imports also bounds the recursion. As in
@@ -385,9 +468,10 @@ impl Registry {
             )?;
             self.collect_imports_into(&body.references, collected)?;
             collected.subjects.insert(reference.subject.clone());
-            collected
-                .imports
-                .push(Import { name: reference.name.clone(), text: body.text.clone() });
+            collected.imports.push(Import {
+                name: reference.name.clone(),
+                text: body.text.clone(),
+            });
         }
         Ok(())
     }
@@ -449,7 +533,10 @@ impl Registry {
                 },
             ));
         }
-        Ok(Reply::Earlier(VersionsToCompare { stamp, versions: bundles }))
+        Ok(Reply::Earlier(VersionsToCompare {
+            stamp,
+            versions: bundles,
+        }))
     }
 }
 

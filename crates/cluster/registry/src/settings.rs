@@ -10,7 +10,10 @@ use crate::views::{Config, Level, Mode};
 impl Registry {
     /// The settings that a subject has itself, without inherited ones. `None` is the whole registry.
     fn explicit_settings(&self, subject: Option<&str>) -> Settings {
-        self.settings.get(&subject.map(str::to_owned)).copied().unwrap_or_default()
+        self.settings
+            .get(&subject.map(str::to_owned))
+            .copied()
+            .unwrap_or_default()
     }
 
     /// Stores the settings of a subject or of the registry, if they have changed. Empty settings become a tombstone.
@@ -43,7 +46,9 @@ impl Registry {
         &self,
         subject: Option<&str>,
     ) -> Result<Config, SchemaRegistryError> {
-        let Some(subject) = subject else { return Ok(self.effective_config(None)) };
+        let Some(subject) = subject else {
+            return Ok(self.effective_config(None));
+        };
         let explicit = self.explicit_settings(Some(subject));
 
         RegistryErrorCode::NO_LEVEL.ensure(
@@ -69,7 +74,14 @@ impl Registry {
         let old = self.explicit_settings(subject.as_deref());
         let level = config.compatibility_level.or(old.level);
         let normalize = config.normalize.or(old.normalize);
-        self.store_settings(subject, Settings { level, normalize, ..old });
+        self.store_settings(
+            subject,
+            Settings {
+                level,
+                normalize,
+                ..old
+            },
+        );
         Ok(Reply::Config(config))
     }
 
@@ -83,7 +95,13 @@ impl Registry {
             .map_err(|error| RegistryErrorCode::NO_SUBJECT.with_message(error))?;
         self.require_writable(subject.as_deref())?;
         let mode = self.explicit_settings(subject.as_deref()).mode;
-        self.store_settings(subject, Settings { mode, ..Settings::default() });
+        self.store_settings(
+            subject,
+            Settings {
+                mode,
+                ..Settings::default()
+            },
+        );
         Ok(Reply::Config(old))
     }
 
@@ -100,8 +118,10 @@ impl Registry {
         &self,
         subject: Option<&str>,
     ) -> Result<(), SchemaRegistryError> {
-        let target =
-            subject.map_or_else(|| "The registry".to_owned(), |name| format!("Subject {name}"));
+        let target = subject.map_or_else(
+            || "The registry".to_owned(),
+            |name| format!("Subject {name}"),
+        );
         RegistryErrorCode::NOT_PERMITTED.ensure(
             matches!(self.effective_mode(subject), Mode::ReadWrite | Mode::Import),
             format_args!("{target} is in read-only mode."),
@@ -138,7 +158,9 @@ impl Registry {
         RegistryErrorCode::NOT_PERMITTED.ensure(
             !begins_import
                 || force
-                || !subject.as_ref().map_or_else(|| self.subjects.keys().any(is_live), is_live),
+                || !subject
+                    .as_ref()
+                    .map_or_else(|| self.subjects.keys().any(is_live), is_live),
             "Cannot import since found existing subjects. Set force=true to import beside them.",
         )?;
         // Only a subject without any settings needs a new entry.
@@ -147,7 +169,13 @@ impl Registry {
         }
 
         let old = self.explicit_settings(subject.as_deref());
-        self.store_settings(subject, Settings { mode: Some(mode), ..old });
+        self.store_settings(
+            subject,
+            Settings {
+                mode: Some(mode),
+                ..old
+            },
+        );
         Ok(Reply::Mode(mode))
     }
 

@@ -61,24 +61,33 @@ impl AddAssign for RegistrySize {
 
 fn skip_clock_seconds(now_ms: i64) -> i32 {
     let seconds = (now_ms.saturating_sub(SKIP_CLOCK_START_MS) / 1_000).max(0);
-    i32::try_from(seconds).unwrap_or(i32::MAX).min(SKIP_CLOCK_SECONDS_MAX)
+    i32::try_from(seconds)
+        .unwrap_or(i32::MAX)
+        .min(SKIP_CLOCK_SECONDS_MAX)
 }
 
 impl Registry {
     /// Applies a record of the topic `__schemas`; a `value` of `None` is a tombstone. Returns whether it could be decoded.
     pub fn replay(&mut self, key: &[u8], value: Option<&[u8]>) -> bool {
-        let Ok(key) = postcard::from_bytes(key) else { return false };
+        let Ok(key) = postcard::from_bytes(key) else {
+            return false;
+        };
         // The id counts as used even if the value is damaged.
         if let Key::Schema(id) = key {
             self.id_max = self.id_max.max(id);
         }
-        value.map(postcard::from_bytes).transpose().is_ok_and(|value| self.apply(key, value))
+        value
+            .map(postcard::from_bytes)
+            .transpose()
+            .is_ok_and(|value| self.apply(key, value))
     }
 
     /// Ends the replay. Each damaged record may have assigned the next id, or any id of an import.
     pub fn finish_replay(&mut self, damaged_records: i64, now_ms: i64) {
         if damaged_records > 0 {
-            let next = self.id_max.saturating_add(damaged_records.try_into().unwrap_or(i32::MAX));
+            let next = self
+                .id_max
+                .saturating_add(damaged_records.try_into().unwrap_or(i32::MAX));
             self.id_max = next.max(SKIPPED_TO_MAX + skip_clock_seconds(now_ms));
         }
     }
@@ -101,7 +110,9 @@ impl Registry {
         let seconds = skip_clock_seconds(now_ms);
         let by_clock = SKIPPED_TO_MAX + IDS_SKIPPED + seconds;
         // This one is higher if the backup was made soon after another restore.
-        let past_assigned = self.id_max.saturating_add(IDS_SKIPPED + seconds % IDS_SKIPPED);
+        let past_assigned = self
+            .id_max
+            .saturating_add(IDS_SKIPPED + seconds % IDS_SKIPPED);
         self.reserve_up_to(by_clock.max(past_assigned));
     }
 
@@ -122,64 +133,103 @@ impl Registry {
         request: Request,
     ) -> (Result<Reply, SchemaRegistryError>, Vec<Record>) {
         let reply = match request {
-            Request::Register { subject, draft, checked } => {
-                self.register(now_ms, &subject, *draft, checked.as_ref())
-            }
+            Request::Register {
+                subject,
+                draft,
+                checked,
+            } => self.register(now_ms, &subject, *draft, checked.as_ref()),
             Request::Reserve { id } => self.reserve_ids(id),
             Request::DeleteSubject { subject, permanent } => {
-                let deletion = if permanent { Deletion::Permanent } else { Deletion::Soft };
+                let deletion = if permanent {
+                    Deletion::Permanent
+                } else {
+                    Deletion::Soft
+                };
                 self.delete_subject(&subject, deletion)
             }
-            Request::DeleteVersion { subject, version, permanent } => {
-                let deletion = if permanent { Deletion::Permanent } else { Deletion::Soft };
+            Request::DeleteVersion {
+                subject,
+                version,
+                permanent,
+            } => {
+                let deletion = if permanent {
+                    Deletion::Permanent
+                } else {
+                    Deletion::Soft
+                };
                 self.delete_version(&subject, version, deletion)
             }
             Request::SetConfig { subject, config } => self.set_config(subject, config),
             Request::DeleteConfig { subject } => self.delete_config(subject),
-            Request::SetMode { subject, mode, force } => self.set_mode(subject, mode, force),
+            Request::SetMode {
+                subject,
+                mode,
+                force,
+            } => self.set_mode(subject, mode, force),
             Request::DeleteMode { subject } => self.delete_mode(subject),
-            Request::Config { subject, default_to_global: true } => {
-                Ok(Reply::Config(self.effective_config(subject.as_deref())))
-            }
-            Request::Config { subject, default_to_global: false } => {
-                self.explicit_config(subject.as_deref()).map(Reply::Config)
-            }
-            Request::Mode { subject, default_to_global: true } => {
-                Ok(Reply::Mode(self.effective_mode(subject.as_deref())))
-            }
-            Request::Mode { subject, default_to_global: false } => {
-                self.explicit_mode(subject.as_deref()).map(Reply::Mode)
-            }
-            Request::Resolve { subject, references } => {
-                self.resolve_references(&subject, references)
-            }
-            Request::LookUp { subject, digest, shown: filter } => {
-                self.look_up(&subject, &digest, filter)
-            }
-            Request::WithMetadata { subject, properties, shown: filter } => {
-                self.look_up_by_metadata(&subject, &properties, filter)
-            }
+            Request::Config {
+                subject,
+                default_to_global: true,
+            } => Ok(Reply::Config(self.effective_config(subject.as_deref()))),
+            Request::Config {
+                subject,
+                default_to_global: false,
+            } => self.explicit_config(subject.as_deref()).map(Reply::Config),
+            Request::Mode {
+                subject,
+                default_to_global: true,
+            } => Ok(Reply::Mode(self.effective_mode(subject.as_deref()))),
+            Request::Mode {
+                subject,
+                default_to_global: false,
+            } => self.explicit_mode(subject.as_deref()).map(Reply::Mode),
+            Request::Resolve {
+                subject,
+                references,
+            } => self.resolve_references(&subject, references),
+            Request::LookUp {
+                subject,
+                digest,
+                shown: filter,
+            } => self.look_up(&subject, &digest, filter),
+            Request::WithMetadata {
+                subject,
+                properties,
+                shown: filter,
+            } => self.look_up_by_metadata(&subject, &properties, filter),
             Request::Earlier { subject, against } => {
                 self.reply_with_versions_to_compare(&subject, against)
             }
-            Request::Subjects { prefix, shown: filter } => Ok(self.list_subjects(&prefix, filter)),
-            Request::Versions { subject, shown: filter } => {
-                self.version_numbers(&subject, filter).map(Reply::Numbers)
-            }
-            Request::Version { subject, which: selector, shown: filter } => self
+            Request::Subjects {
+                prefix,
+                shown: filter,
+            } => Ok(self.list_subjects(&prefix, filter)),
+            Request::Versions {
+                subject,
+                shown: filter,
+            } => self.version_numbers(&subject, filter).map(Reply::Numbers),
+            Request::Version {
+                subject,
+                which: selector,
+                shown: filter,
+            } => self
                 .find_version(&subject, selector, filter)
                 .and_then(|selected| self.version_view(&subject, selected))
                 .map(Reply::Version),
-            Request::Listing { prefix, shown: filter, latest_only } => {
-                Ok(self.list_versions(&prefix, filter, latest_only))
-            }
+            Request::Listing {
+                prefix,
+                shown: filter,
+                latest_only,
+            } => Ok(self.list_versions(&prefix, filter, latest_only)),
             Request::Several(requested) => self.get_versions(&requested),
-            Request::Referrers { subject, which: selector } => {
-                self.live_referrers(&subject, selector)
-            }
-            Request::Schema { mark: schema_id, with_imports } => {
-                self.get_schema(schema_id, with_imports)
-            }
+            Request::Referrers {
+                subject,
+                which: selector,
+            } => self.live_referrers(&subject, selector),
+            Request::Schema {
+                mark: schema_id,
+                with_imports,
+            } => self.get_schema(schema_id, with_imports),
             Request::Marks { subject } => Ok(self.live_schema_ids(&subject)),
         };
         (reply, std::mem::take(&mut self.pending_records))
@@ -193,8 +243,14 @@ impl Registry {
         scope_of: impl FnOnce(&str) -> Option<String>,
     ) -> (Result<Reply, SchemaRegistryError>, Vec<Record>) {
         if let Request::Register { subject, .. }
-        | Request::SetConfig { subject: Some(subject), .. }
-        | Request::SetMode { subject: Some(subject), .. } = &request
+        | Request::SetConfig {
+            subject: Some(subject),
+            ..
+        }
+        | Request::SetMode {
+            subject: Some(subject),
+            ..
+        } = &request
         {
             self.acl_scope = scope_of(subject);
         }
@@ -215,9 +271,15 @@ impl Registry {
 
     /// Applies a change, and queues its record for the current request.
     pub(crate) fn write(&mut self, key: Key, value: Option<Value>) {
-        let encoded = value.as_ref().map(|value| postcard::to_stdvec(value).unwrap_or_default());
-        self.pending_records.push((postcard::to_stdvec(&key).unwrap_or_default(), encoded));
-        assert!(self.apply(key, value), "a record's value has the kind of its key");
+        let encoded = value
+            .as_ref()
+            .map(|value| postcard::to_stdvec(value).unwrap_or_default());
+        self.pending_records
+            .push((postcard::to_stdvec(&key).unwrap_or_default(), encoded));
+        assert!(
+            self.apply(key, value),
+            "a record's value has the kind of its key"
+        );
     }
 
     /// Applies one record to the maps. Returns `false` if the value does not belong to that kind of key.

@@ -17,7 +17,10 @@ struct Led {
 impl Led {
     fn ask(&mut self, request: Request) -> Result<Reply, u32> {
         let (reply, records) = self.registry.handle(7, request);
-        assert!(reply.is_ok() || records.is_empty(), "a refusal has written records");
+        assert!(
+            reply.is_ok() || records.is_empty(),
+            "a refusal has written records"
+        );
         self.log.extend(records);
         reply.map_err(|it| it.error_code.0)
     }
@@ -33,9 +36,15 @@ impl Led {
             subject: subject.to_owned(),
             version,
         });
-        let request =
-            Request::Resolve { subject: subject.to_owned(), references: references.collect() };
-        let Reply::Resolved(ResolvedReferences { references, referred, .. }) = self.ask(request)?
+        let request = Request::Resolve {
+            subject: subject.to_owned(),
+            references: references.collect(),
+        };
+        let Reply::Resolved(ResolvedReferences {
+            references,
+            referred,
+            ..
+        }) = self.ask(request)?
         else {
             panic!()
         };
@@ -43,7 +52,11 @@ impl Led {
         let mut digest = [text; 32];
         digest[1..]
             .iter_mut()
-            .zip(referred.iter().chain(references.iter().map(|it| &it.version)))
+            .zip(
+                referred
+                    .iter()
+                    .chain(references.iter().map(|it| &it.version)),
+            )
             .for_each(|(byte, id)| *byte = 100 + u8::try_from(*id).unwrap());
         digest[15] = references.first().map_or(0, |it| it.subject.as_bytes()[0]);
         let definition = SchemaDefinition {
@@ -51,7 +64,13 @@ impl Led {
             references,
             ..SchemaDefinition::default()
         };
-        Ok(SchemaDraft { definition, digest, written_out: None, referred, version: None })
+        Ok(SchemaDraft {
+            definition,
+            digest,
+            written_out: None,
+            referred,
+            version: None,
+        })
     }
 
     /// Returns the id and the version.
@@ -97,18 +116,30 @@ impl Led {
     fn delete(&mut self, subject: &str, version: Option<i32>, permanent: bool) -> Result<(), u32> {
         let subject = subject.to_owned();
         let request = match version {
-            Some(version) => Request::DeleteVersion { subject, version, permanent },
+            Some(version) => Request::DeleteVersion {
+                subject,
+                version,
+                permanent,
+            },
             None => Request::DeleteSubject { subject, permanent },
         };
         self.ask(request).map(drop)
     }
 
     fn set_mode(&mut self, subject: Option<&str>, mode: Mode, force: bool) -> Result<(), u32> {
-        self.ask(Request::SetMode { subject: subject.map(str::to_owned), mode, force }).map(drop)
+        self.ask(Request::SetMode {
+            subject: subject.map(str::to_owned),
+            mode,
+            force,
+        })
+        .map(drop)
     }
 
     fn read(&mut self, id: i32) -> Result<SchemaWithImports, u32> {
-        match self.ask(Request::Schema { mark: SchemaId::Id(id), with_imports: true })? {
+        match self.ask(Request::Schema {
+            mark: SchemaId::Id(id),
+            with_imports: true,
+        })? {
             Reply::Schema { bundle, .. } => Ok(bundle),
             other => panic!("{other:?}"),
         }
@@ -116,11 +147,17 @@ impl Led {
 
     /// Keeps the last record of each key, and drops tombstones.
     fn compact(&mut self) {
-        let last =
-            BTreeMap::from_iter(self.log.iter().enumerate().map(|(at, it)| (it.0.clone(), at)));
+        let last = BTreeMap::from_iter(
+            self.log
+                .iter()
+                .enumerate()
+                .map(|(at, it)| (it.0.clone(), at)),
+        );
         let all = std::mem::take(&mut self.log).into_iter().enumerate();
-        self.log =
-            all.filter(|(at, it)| last[&it.0] == *at && it.1.is_some()).map(|it| it.1).collect();
+        self.log = all
+            .filter(|(at, it)| last[&it.0] == *at && it.1.is_some())
+            .map(|it| it.1)
+            .collect();
     }
 
     fn replayed(&self) -> Registry {
@@ -142,15 +179,26 @@ fn a_schema_has_one_id_in_all_subjects_and_numbers_go_on_after_a_soft_delete() {
     assert_eq!(led.delete("a", None, true), Err(40405));
     assert_eq!(led.delete("a", None, false), Ok(()));
     assert_eq!(led.delete("a", None, false), Err(40404));
-    assert!(led.read(1).is_ok(), "a soft-deleted schema is read by its id");
+    assert!(
+        led.read(1).is_ok(),
+        "a soft-deleted schema is read by its id"
+    );
     assert_eq!(led.register("a", 2, &[]), Ok((2, 3)));
-    assert_eq!(led.delete("a", Some(2), true), Err(40402), "the new version has replaced it");
+    assert_eq!(
+        led.delete("a", Some(2), true),
+        Err(40402),
+        "the new version has replaced it"
+    );
     assert_eq!(led.delete("a", Some(3), true), Err(40407));
     assert_eq!(led.delete("a", Some(1), false), Err(40406));
     assert_eq!(led.delete("a", Some(1), true), Ok(()));
     assert_eq!(led.read(1), Err(40403));
     assert_eq!(led.register("c", 3, &[]), Ok((3, 1)));
-    assert_eq!(led.register("c", 1, &[]), Ok((1, 2)), "the same schema gets its id back");
+    assert_eq!(
+        led.register("c", 1, &[]),
+        Ok((1, 2)),
+        "the same schema gets its id back"
+    );
 }
 
 #[test]
@@ -158,9 +206,14 @@ fn a_check_counts_only_while_the_subject_is_as_it_was() {
     let mut led = Led::default();
     led.register("a", 1, &[]).unwrap();
     let draft = Box::new(led.draft("a", 2, &[]).unwrap());
-    let request =
-        |checked| Request::Register { subject: "a".to_owned(), draft: draft.clone(), checked };
-    let Ok(Reply::Earlier(first)) = led.ask(request(None)) else { panic!("it was not checked") };
+    let request = |checked| Request::Register {
+        subject: "a".to_owned(),
+        draft: draft.clone(),
+        checked,
+    };
+    let Ok(Reply::Earlier(first)) = led.ask(request(None)) else {
+        panic!("it was not checked")
+    };
     led.register("a", 3, &[]).unwrap();
 
     let Ok(Reply::Earlier(second)) = led.ask(request(Some(first.stamp))) else {
@@ -168,16 +221,24 @@ fn a_check_counts_only_while_the_subject_is_as_it_was() {
     };
 
     assert_eq!(second.versions[0].0, 2);
-    assert!(matches!(led.ask(request(Some(second.stamp))), Ok(Reply::Version(_))));
+    assert!(matches!(
+        led.ask(request(Some(second.stamp))),
+        Ok(Reply::Version(_))
+    ));
 }
 
 #[test]
 fn a_repeated_registration_does_not_undo_a_deletion() {
     let mut led = Led::default();
     let draft = Box::new(led.draft("a", 1, &[]).unwrap());
-    let request =
-        |checked| Request::Register { subject: "a".to_owned(), draft: draft.clone(), checked };
-    let Ok(Reply::Earlier(earlier)) = led.ask(request(None)) else { panic!("it has written") };
+    let request = |checked| Request::Register {
+        subject: "a".to_owned(),
+        draft: draft.clone(),
+        checked,
+    };
+    let Ok(Reply::Earlier(earlier)) = led.ask(request(None)) else {
+        panic!("it has written")
+    };
     let repeated = || request(Some(earlier.stamp.clone()));
     let version = |reply| match reply {
         Reply::Version(it) => it.version,
@@ -188,9 +249,21 @@ fn a_repeated_registration_does_not_undo_a_deletion() {
     assert_eq!(led.ask(repeated()).map(version), Ok(1));
 
     led.delete("a", None, false).unwrap();
-    assert_eq!(led.ask(repeated()).map(version), Ok(1), "the retry gets the first outcome");
-    assert_eq!(led.delete("a", None, false), Err(40404), "and the subject stays deleted");
-    assert_eq!(led.register("a", 1, &[]), Ok((1, 2)), "a new request brings the schema back");
+    assert_eq!(
+        led.ask(repeated()).map(version),
+        Ok(1),
+        "the retry gets the first outcome"
+    );
+    assert_eq!(
+        led.delete("a", None, false),
+        Err(40404),
+        "and the subject stays deleted"
+    );
+    assert_eq!(
+        led.register("a", 1, &[]),
+        Ok((1, 2)),
+        "a new request brings the schema back"
+    );
 }
 
 #[test]
@@ -236,12 +309,20 @@ fn modes_decide_who_chooses_ids() {
     assert_eq!(led.import("b", 2, 1, 1), Err(42205), "the id is taken");
     assert_eq!(led.import("b", 2, 50, 4), Ok((50, 4)));
     assert_eq!(led.import("b", 2, 50, 4), Ok((50, 4)));
-    assert_eq!(led.import("b", 3, 51, 4), Err(42205), "the version is taken");
+    assert_eq!(
+        led.import("b", 3, 51, 4),
+        Err(42205),
+        "the version is taken"
+    );
     assert_eq!(led.register("a", 3, &[]), Ok((51, 2)));
 
     led.set_mode(Some("a"), Mode::ReadWrite, false).unwrap();
     led.set_mode(None, Mode::ReadOnlyOverride, false).unwrap();
-    assert_eq!(led.register("a", 3, &[]), Ok((51, 2)), "a known schema needs no change");
+    assert_eq!(
+        led.register("a", 3, &[]),
+        Ok((51, 2)),
+        "a known schema needs no change"
+    );
     assert_eq!(led.register("a", 4, &[]), Err(42205));
     assert_eq!(led.delete("a", None, false), Err(42205));
 }
@@ -277,7 +358,9 @@ fn a_damaged_import_gives_no_id_back() {
     led.import("a", 1, 100_001, 1).unwrap();
 
     let mut damaged = Led::default();
-    damaged.registry.finish_replay(led.log.len().try_into().unwrap(), 0);
+    damaged
+        .registry
+        .finish_replay(led.log.len().try_into().unwrap(), 0);
     assert!(damaged.register("b", 2, &[]).unwrap().0 > 100_001);
 }
 
@@ -286,7 +369,8 @@ fn two_restores_of_one_backup_give_different_ids() {
     let first_id_after_restore = |backup_id_max: i32, seconds: i64| {
         let mut led = Led::default();
         led.ask(Request::Reserve { id: backup_id_max }).unwrap();
-        led.registry.skip_ids_after_recovery(10_003, 1_800_000_000_000 + seconds * 1_000);
+        led.registry
+            .skip_ids_after_recovery(10_003, 1_800_000_000_000 + seconds * 1_000);
         led.register("a", 1, &[]).unwrap().0
     };
 
@@ -294,7 +378,10 @@ fn two_restores_of_one_backup_give_different_ids() {
     for backup_id_max in [5, first_id_after_restore(5, 0)] {
         let first = first_id_after_restore(backup_id_max, 60);
         let second = first_id_after_restore(backup_id_max, 3_660);
-        assert!(first > backup_id_max + 100_000, "{first} after {backup_id_max}");
+        assert!(
+            first > backup_id_max + 100_000,
+            "{first} after {backup_id_max}"
+        );
         assert!(second >= first + 3_600, "{second} an hour after {first}");
     }
 }
@@ -307,8 +394,10 @@ fn a_version_that_has_lost_its_schema_blocks_nothing() {
     led.register("b", 1, &[]).unwrap();
     led.log.drain(..damaged);
     led.registry = led.replayed();
-    let listed =
-        led.ask(Request::Several(vec![SubjectVersionRef { subject: "b".to_owned(), version: 1 }]));
+    let listed = led.ask(Request::Several(vec![SubjectVersionRef {
+        subject: "b".to_owned(),
+        version: 1,
+    }]));
     assert!(matches!(listed, Ok(Reply::Versions(it)) if it.is_empty()));
     assert_eq!(led.register("b", 2, &[]), Ok((2, 2)));
     assert_eq!(led.delete("b", Some(1), false), Ok(()));
@@ -322,7 +411,10 @@ fn one_subject_cannot_fill_the_registry() {
         draft.definition.schema = "x".repeat(1 << 20);
         led.submit(subject, draft)
     };
-    assert_eq!((1..100).find(|text| large("a", *text) == Err(42209)), Some(33));
+    assert_eq!(
+        (1..100).find(|text| large("a", *text) == Err(42209)),
+        Some(33)
+    );
     assert!(large("b", 100).is_ok());
 }
 
@@ -334,7 +426,14 @@ fn the_format_of_records_stays() {
     let mut digest = [1; 32];
     digest[15] = 0;
 
-    let schema = [&[0][..], &digest, &[16], &digest[..16], &[1, 0, 1, b'1', 0, 0, 0]].concat();
+    let schema = [
+        &[0][..],
+        &digest,
+        &[16],
+        &digest[..16],
+        &[1, 0, 1, b'1', 0, 0, 0],
+    ]
+    .concat();
     let expected = [
         (vec![0, 2], Some(schema)),
         (vec![1, 1, b'a', 2], Some(vec![1, 2, 14, 0])),
@@ -350,9 +449,15 @@ fn a_mark_is_before_the_payload_or_in_a_header() {
         SchemaId::from_record(bytes, header.as_deref())
             .map(|(mark, payload)| (mark, payload.into_owned()))
     };
-    assert_eq!(of(&[0, 0, 0, 1, 2, 7], None), Some((SchemaId::Id(258), vec![7])));
+    assert_eq!(
+        of(&[0, 0, 0, 1, 2, 7], None),
+        Some((SchemaId::Id(258), vec![7]))
+    );
     assert_eq!(of(&[7], Some(guid.prepend_to(&[]))), Some((guid, vec![7])));
-    assert_eq!(of(&[7], Some(guid.prepend_to(&[2, 4]))), Some((guid, vec![2, 4, 7])));
+    assert_eq!(
+        of(&[7], Some(guid.prepend_to(&[2, 4]))),
+        Some((guid, vec![2, 4, 7]))
+    );
     assert_eq!(of(&[0, 0, 0, 1], None), None);
     assert_eq!(of(&[0, 0, 0, 1, 2, 7], Some(vec![5])), None);
 }
@@ -400,10 +505,15 @@ fn an_id_that_a_recovery_has_lost_is_not_given_again() {
         let mut led = Led::default();
         if epoch > 0 {
             led.registry.skip_ids_after_recovery(epoch, 0);
-            led.ask(Request::Subjects { prefix: String::new(), shown: DeletedFilter::Live })
-                .unwrap();
+            led.ask(Request::Subjects {
+                prefix: String::new(),
+                shown: DeletedFilter::Live,
+            })
+            .unwrap();
             led.registry = Registry::default();
-            led.log.iter().for_each(|it| assert!(led.registry.replay(&it.0, it.1.as_deref())));
+            led.log
+                .iter()
+                .for_each(|it| assert!(led.registry.replay(&it.0, it.1.as_deref())));
         }
 
         let draft = led.draft("s", 1, &[]).unwrap();
@@ -420,12 +530,22 @@ fn the_subjects_of_one_rule_leave_versions_and_bytes_for_others() {
         let mut led = Led::default();
         let mut register = |prefix: &str, number: usize| {
             let subject = format!("{prefix}{number}");
-            let mut draft = led.draft(&subject, u8::try_from(number % ids).unwrap(), &[]).unwrap();
+            let mut draft = led
+                .draft(&subject, u8::try_from(number % ids).unwrap(), &[])
+                .unwrap();
             draft.definition.schema = "x".repeat(bytes);
-            let stamp = led.registry.compatibility_stamp(&subject, crate::Level::None, &[]);
-            let request =
-                Request::Register { subject, draft: Box::new(draft), checked: Some(stamp) };
-            led.registry.handle_with_limits(7, request, |_| Some(prefix.to_owned())).0.is_ok()
+            let stamp = led
+                .registry
+                .compatibility_stamp(&subject, crate::Level::None, &[]);
+            let request = Request::Register {
+                subject,
+                draft: Box::new(draft),
+                checked: Some(stamp),
+            };
+            led.registry
+                .handle_with_limits(7, request, |_| Some(prefix.to_owned()))
+                .0
+                .is_ok()
         };
         let taken = (0..100_000).take_while(|it| register("a-", *it)).count();
         assert_eq!((taken, register("b-", taken)), (expected, true));

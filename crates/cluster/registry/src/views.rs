@@ -100,19 +100,28 @@ impl Level {
     /// Whether the new version has to read old records.
     #[must_use]
     pub fn is_backward(self) -> bool {
-        !matches!(self, Level::None | Level::Forward | Level::ForwardTransitive)
+        !matches!(
+            self,
+            Level::None | Level::Forward | Level::ForwardTransitive
+        )
     }
 
     /// Whether old versions have to read new records.
     #[must_use]
     pub fn is_forward(self) -> bool {
-        !matches!(self, Level::None | Level::Backward | Level::BackwardTransitive)
+        !matches!(
+            self,
+            Level::None | Level::Backward | Level::BackwardTransitive
+        )
     }
 
     /// Whether all live versions count, or only the latest.
     #[must_use]
     pub fn is_transitive(self) -> bool {
-        matches!(self, Level::BackwardTransitive | Level::ForwardTransitive | Level::FullTransitive)
+        matches!(
+            self,
+            Level::BackwardTransitive | Level::ForwardTransitive | Level::FullTransitive
+        )
     }
 }
 
@@ -166,7 +175,11 @@ pub struct SchemaDefinition {
     #[serde(default, deserialize_with = "or_default")]
     pub schema_type: Format,
     /// The schemas that it uses.
-    #[serde(default, deserialize_with = "or_default", skip_serializing_if = "Vec::is_empty")]
+    #[serde(
+        default,
+        deserialize_with = "or_default",
+        skip_serializing_if = "Vec::is_empty"
+    )]
     pub references: Vec<Reference>,
     /// What its author has attached.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -192,7 +205,11 @@ pub struct Version {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ts: Option<i64>,
     /// Whether it is soft-deleted.
-    #[serde(default, deserialize_with = "or_default", skip_serializing_if = "std::ops::Not::not")]
+    #[serde(
+        default,
+        deserialize_with = "or_default",
+        skip_serializing_if = "std::ops::Not::not"
+    )]
     pub deleted: bool,
 }
 

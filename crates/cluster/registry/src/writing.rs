@@ -59,7 +59,10 @@ impl Registry {
         let stamp = self.compatibility_stamp(subject, level, &to_compare);
         match checked {
             None if needs_no_check => {
-                return Ok(Reply::Earlier(VersionsToCompare { stamp, versions: Vec::new() }));
+                return Ok(Reply::Earlier(VersionsToCompare {
+                    stamp,
+                    versions: Vec::new(),
+                }));
             }
             Some(compared)
                 if needs_no_check || (compared.level, &compared.ids) == (level, &stamp.ids) => {}
@@ -84,30 +87,46 @@ impl Registry {
         self.require_version_capacity()?;
         let sizes = self
             .versions(subject, DeletedFilter::All)
-            .map(|(_, entry)| self.schema_body(entry.id).map_or(0, SchemaBody::memory_bytes));
+            .map(|(_, entry)| {
+                self.schema_body(entry.id)
+                    .map_or(0, SchemaBody::memory_bytes)
+            });
         let (count, bytes) = sizes.fold((0, 0), |(count, bytes), size| (count + 1, bytes + size));
         RegistryErrorCode::TOO_LARGE.ensure(
             count < SUBJECT_VERSIONS_MAX && bytes < SUBJECT_SCHEMAS_BYTES_MAX,
             format_args!("A subject may have {SUBJECT_VERSIONS_MAX} versions and {SUBJECT_SCHEMAS_BYTES_MAX} bytes. Delete some permanently."),
         )?;
-        if self.schemas.get(&id).is_none_or(|schema| schema.body.is_none()) {
+        if self
+            .schemas
+            .get(&id)
+            .is_none_or(|schema| schema.body.is_none())
+        {
             let schema = self.to_stored_schema(id, draft)?;
             self.write(Key::Schema(id), Some(Value::Schema(schema)));
         }
 
-        let entry = VersionEntry { id, registered_ms: now_ms, is_deleted: false };
-        self.write(Key::Version(subject.to_owned(), version), Some(Value::Version(entry)));
+        let entry = VersionEntry {
+            id,
+            registered_ms: now_ms,
+            is_deleted: false,
+        };
+        self.write(
+            Key::Version(subject.to_owned(), version),
+            Some(Value::Version(entry)),
+        );
         // As in Confluent's registry, the new version replaces soft-deleted ones of the same schema.
         let replaced =
-            self.versions(subject, DeletedFilter::Deleted).filter(|(version, deleted_entry)| {
-                !is_import
-                    && deleted_entry.id == id
-                    && self.referrers_of(subject, *version).next().is_none()
-            });
+            self.versions(subject, DeletedFilter::Deleted)
+                .filter(|(version, deleted_entry)| {
+                    !is_import
+                        && deleted_entry.id == id
+                        && self.referrers_of(subject, *version).next().is_none()
+                });
         for (version, _) in Vec::from_iter(replaced) {
             self.write(Key::Version(subject.to_owned(), version), None);
         }
-        self.version_view(subject, (version, entry)).map(Reply::Version)
+        self.version_view(subject, (version, entry))
+            .map(Reply::Version)
     }
 
     /// Reserves all schema ids up to `id` for imports, so that the registry assigns none of them.
@@ -198,8 +217,13 @@ impl Registry {
                 "Version is not one more than previous version. The next one is {version}."
             ),
         )?;
-        let same_schema = self.by_digest.range((draft.digest, 0)..=(draft.digest, i32::MAX)).next();
-        let id = same_schema.map(|(_, id)| *id).or(self.id_max.checked_add(1));
+        let same_schema = self
+            .by_digest
+            .range((draft.digest, 0)..=(draft.digest, i32::MAX))
+            .next();
+        let id = same_schema
+            .map(|(_, id)| *id)
+            .or(self.id_max.checked_add(1));
         Ok((
             id.ok_or_else(|| {
                 RegistryErrorCode::TOO_LARGE.with_message("The registry has no id left.")
@@ -221,13 +245,17 @@ impl Registry {
         )?;
         RegistryErrorCode::NOT_PERMITTED.ensure(
             // An id stands for one schema for ever, even after a permanent deletion.
-            self.schemas.get(&id).is_none_or(|schema| schema.digest == draft.digest),
+            self.schemas
+                .get(&id)
+                .is_none_or(|schema| schema.digest == draft.digest),
             format_args!(
                 "Overwrite new schema with id {id} is not permitted: another schema has or had it."
             ),
         )?;
 
-        let version = draft.version.map_or_else(|| self.next_version(subject), Ok)?;
+        let version = draft
+            .version
+            .map_or_else(|| self.next_version(subject), Ok)?;
         RegistryErrorCode::NOT_PERMITTED.ensure(
             self.version_entry(subject, version).is_none(),
             format_args!("Version {version} of subject {subject} has another schema."),
@@ -248,12 +276,18 @@ impl Registry {
         }: SchemaDraft,
     ) -> Result<Schema, SchemaRegistryError> {
         let derived = Uuid::from_bytes(digest.first_chunk().copied().unwrap_or_default());
-        let guid =
-            self.schemas.get(&id).map(|schema| schema.guid).or(definition.guid).unwrap_or(derived);
+        let guid = self
+            .schemas
+            .get(&id)
+            .map(|schema| schema.guid)
+            .or(definition.guid)
+            .unwrap_or(derived);
         let mut ids_with_guid = self.by_guid.range((guid, 0)..=(guid, i32::MAX));
         RegistryErrorCode::NOT_PERMITTED.ensure(
             ids_with_guid.all(|(_, other_id)| {
-                self.schemas.get(other_id).is_some_and(|schema| schema.digest == digest)
+                self.schemas
+                    .get(other_id)
+                    .is_some_and(|schema| schema.digest == digest)
             }),
             format_args!("Another schema has or had the GUID {guid}."),
         )?;
@@ -261,11 +295,19 @@ impl Registry {
         let body = SchemaBody {
             format: definition.schema_type,
             text: definition.schema,
-            references: definition.references.into_iter().zip(referenced_ids).collect(),
+            references: definition
+                .references
+                .into_iter()
+                .zip(referenced_ids)
+                .collect(),
             metadata: definition.metadata.map(|metadata| metadata.to_string()),
             inlined_digest,
         };
-        Ok(Schema { digest, guid, body: Some(body) })
+        Ok(Schema {
+            digest,
+            guid,
+            body: Some(body),
+        })
     }
 
     /// Deletes all versions of a subject, softly or permanently. A permanent deletion needs a soft one first.
@@ -304,8 +346,11 @@ impl Registry {
         deletion: Deletion,
     ) -> Result<Reply, SchemaRegistryError> {
         let permanent = deletion == Deletion::Permanent;
-        let (_, entry) =
-            self.find_version(subject, VersionSelector::Number(version), DeletedFilter::All)?;
+        let (_, entry) = self.find_version(
+            subject,
+            VersionSelector::Number(version),
+            DeletedFilter::All,
+        )?;
         RegistryErrorCode::VERSION_DELETED.ensure(
             permanent || !entry.is_deleted,
             format_args!("Subject '{subject}' Version {version} was soft deleted. Set permanent=true to delete permanently."),
@@ -345,14 +390,20 @@ impl Registry {
         }
 
         for (version, entry) in targets {
-            let value =
-                (!permanent).then_some(Value::Version(VersionEntry { is_deleted: true, ..*entry }));
+            let value = (!permanent).then_some(Value::Version(VersionEntry {
+                is_deleted: true,
+                ..*entry
+            }));
             self.write(Key::Version(subject.to_owned(), *version), value);
             let is_unused = self.versions_with_schema(entry.id).next().is_none();
             if is_unused && let Some(&Schema { digest, guid, .. }) = self.schemas.get(&entry.id) {
                 self.write(
                     Key::Schema(entry.id),
-                    Some(Value::Schema(Schema { digest, guid, body: None })),
+                    Some(Value::Schema(Schema {
+                        digest,
+                        guid,
+                        body: None,
+                    })),
                 );
             }
         }

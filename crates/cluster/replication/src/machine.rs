@@ -76,7 +76,10 @@ impl Replica {
         } else {
             high_watermark
         };
-        Replica { checkpointed_high_watermark: checkpointed, ..self }
+        Replica {
+            checkpointed_high_watermark: checkpointed,
+            ..self
+        }
     }
 
     /// Applies the partition's metadata, and becomes leader or follower if the leader or its epoch has changed. Ignores metadata that is not newer than the current one.
@@ -146,7 +149,9 @@ impl Replica {
 
     /// Records, on the leader, that a follower has stored all records below `fetch.offset`. The caller has checked that the follower's log is a prefix of the leader's. Returns the high watermark if it moved.
     pub fn on_follower_fetch(&mut self, fetch: FollowerFetch, log_end: Offset) -> Option<Offset> {
-        let Role::Leader(leader) = &mut self.role else { return None };
+        let Role::Leader(leader) = &mut self.role else {
+            return None;
+        };
         leader.on_follower_fetch(fetch, log_end, self.high_watermark);
         self.advance_high_watermark()
     }
@@ -165,7 +170,9 @@ impl Replica {
         max_lag: std::time::Duration,
         log_end: Offset,
     ) -> Option<Offset> {
-        let Role::Leader(leader) = &mut self.role else { return None };
+        let Role::Leader(leader) = &mut self.role else {
+            return None;
+        };
         leader.check_follower_lag(now, max_lag, log_end);
         self.advance_high_watermark()
     }
@@ -175,7 +182,9 @@ impl Replica {
         &mut self,
         is_eligible: impl Fn(NodeId, i64) -> bool,
     ) -> Option<IsrFollowers> {
-        let Role::Leader(leader) = &mut self.role else { return None };
+        let Role::Leader(leader) = &mut self.role else {
+            return None;
+        };
         leader.propose_isr(self.high_watermark, is_eligible)
     }
 
@@ -233,7 +242,9 @@ impl Replica {
     /// Whether this replica leads, and its ISR is large enough to do without the replicas on demoted (slow) brokers.
     #[must_use]
     pub fn can_exclude_demoted(&self) -> bool {
-        let min_isr_size = self.min_in_sync.max(metadata::limits::IN_SYNC_WITHOUT_DEMOTED_MIN);
+        let min_isr_size = self
+            .min_in_sync
+            .max(metadata::limits::IN_SYNC_WITHOUT_DEMOTED_MIN);
         matches!(&self.role, Role::Leader(leader) if leader.isr_size() >= min_isr_size && !leader.has_eligible_leader_replicas())
     }
 

@@ -174,14 +174,23 @@ struct LeaderInfo {
 impl LeaderInfo {
     /// The state that appends need, taken from the state machine and the metadata. `None` unless the replica leads. Only the mirror may write to a partition that it still copies from another cluster.
     fn from_replica(replica: &Replica, image: &PartitionImage) -> Option<LeaderInfo> {
-        let Role::Leader(leader) = replica.role() else { return None };
-        let is_mirrored = image.mirror.as_ref().is_some_and(|mirror| mirror.is_read_only());
+        let Role::Leader(leader) = replica.role() else {
+            return None;
+        };
+        let is_mirrored = image
+            .mirror
+            .as_ref()
+            .is_some_and(|mirror| mirror.is_read_only());
         Some(LeaderInfo {
             epoch: replica.leader_epoch(),
             isr_size: leader.isr_size(),
             has_eligible_leader_replicas: leader.has_eligible_leader_replicas(),
             is_replicated: leader.is_replicated(),
-            allowed_writer: if is_mirrored { Writer::Mirror } else { Writer::Anybody },
+            allowed_writer: if is_mirrored {
+                Writer::Mirror
+            } else {
+                Writer::Anybody
+            },
         })
     }
 }
@@ -332,7 +341,10 @@ impl Partition {
         });
 
         partition.high_watermark_waiters.wake_up_to(high_watermark);
-        partition.storage.partition_count.fetch_add(1, Ordering::Relaxed);
+        partition
+            .storage
+            .partition_count
+            .fetch_add(1, Ordering::Relaxed);
         // Only beginning an epoch in an open log can fail.
         let _ = partition.apply_metadata(image);
         partition
@@ -349,10 +361,12 @@ impl Partition {
         let _log_for_mirror = self.needs_mirror_alignment(image).then(|| self.log());
         let _no_truncation = self.truncation_lock.lock();
         // If the alignment fails, this replica continues as if the partition had no leader.
-        let leaderless =
-            self.align_with_mirror(image).or_else(|| self.align_with_remote_log(image));
+        let leaderless = self
+            .align_with_mirror(image)
+            .or_else(|| self.align_with_remote_log(image));
         let image = leaderless.as_ref().unwrap_or(image);
-        self.replica_count.store(image.replicas.len(), Ordering::Relaxed);
+        self.replica_count
+            .store(image.replicas.len(), Ordering::Relaxed);
         self.apply_safety_metadata(image);
 
         let (has_new_epoch, begin_result) = {
@@ -365,7 +379,11 @@ impl Partition {
             let previous_epoch = state.replica.leader_epoch();
             let new_high_watermark = state.replica.apply_metadata(image, ends);
             let epoch = state.replica.leader_epoch();
-            assert!(epoch >= previous_epoch, "the leader epoch of {:?} would fall", self.id);
+            assert!(
+                epoch >= previous_epoch,
+                "the leader epoch of {:?} would fall",
+                self.id
+            );
 
             self.leader_epoch.store(epoch.0, Ordering::Release);
             *leader_info = LeaderInfo::from_replica(&state.replica, image);
@@ -379,7 +397,11 @@ impl Partition {
             (epoch > previous_epoch, begin_result)
         };
 
-        self.requeue_followers(if has_new_epoch { EpochChange::New } else { EpochChange::Same });
+        self.requeue_followers(if has_new_epoch {
+            EpochChange::New
+        } else {
+            EpochChange::Same
+        });
         if has_new_epoch {
             self.high_watermark_waiters.wake_all();
             self.leader_ack_waiters.wake_all();
@@ -391,7 +413,10 @@ impl Partition {
 
     /// Begins an epoch in the log, if it is open. If not, that happens when it is opened.
     fn begin_epoch(&self, epoch: LeaderEpoch) -> Result<(), LogError> {
-        match self.log_if_open().map_or(Ok(()), |log| log.begin_epoch(epoch)) {
+        match self
+            .log_if_open()
+            .map_or(Ok(()), |log| log.begin_epoch(epoch))
+        {
             Ok(()) | Err(LogError::Closed) => Ok(()),
             Err(error) => Err(error),
         }
@@ -424,7 +449,9 @@ impl Partition {
     /// Sets whether this replica may discard committed records that its leader does not have (`unclean.leader.election.enable`).
     /// If not, it keeps them and stops following.
     pub fn set_unclean_election_allowed(self: &Arc<Partition>, is_allowed: bool) {
-        let was_allowed = self.allows_unclean_election.swap(is_allowed, Ordering::AcqRel);
+        let was_allowed = self
+            .allows_unclean_election
+            .swap(is_allowed, Ordering::AcqRel);
         // A follower that has stopped in order to keep its committed records can now go on.
         if is_allowed && !was_allowed {
             self.update_fetcher();
@@ -546,9 +573,12 @@ impl Partition {
         state: &mut PartitionState,
         new_high_watermark: Option<Offset>,
     ) -> PendingWakeups {
-        let Some(high_watermark) = new_high_watermark else { return PendingWakeups::default() };
+        let Some(high_watermark) = new_high_watermark else {
+            return PendingWakeups::default();
+        };
         self.trace_timeline("committed", high_watermark);
-        self.high_watermark.store(high_watermark.0, Ordering::Release);
+        self.high_watermark
+            .store(high_watermark.0, Ordering::Release);
 
         let timing = state.offset_update_timing;
         for follower in &mut state.followers {
@@ -563,16 +593,29 @@ impl Partition {
         if let Some(log) = self.log_if_open() {
             return Some(log_ends_of(&log));
         }
-        let closed_log = self.storage.dir.closed_log_state(self.id.topic_id.0, self.id.index)?;
-        Some(LogEnds { log_end: closed_log.log_end, stored_end: closed_log.log_end })
+        let closed_log = self
+            .storage
+            .dir
+            .closed_log_state(self.id.topic_id.0, self.id.index)?;
+        Some(LogEnds {
+            log_end: closed_log.log_end,
+            stored_end: closed_log.log_end,
+        })
     }
 }
 
 /// The end of the log, and the end of what counts as stored under the topic's durability.
 fn log_ends_of(log: &Log) -> LogEnds {
     let log_end = log.log_end();
-    let stored_end = if log.requires_sync_before_ack() { log.durable_end() } else { log_end };
-    LogEnds { log_end, stored_end }
+    let stored_end = if log.requires_sync_before_ack() {
+        log.durable_end()
+    } else {
+        log_end
+    };
+    LogEnds {
+        log_end,
+        stored_end,
+    }
 }
 
 impl DurableListener for Partition {
@@ -615,12 +658,18 @@ impl DurableListener for Partition {
     /// Called when the log was closed because it was idle. Caches its offsets, so that requests for them need not reopen it, and drops the reference to it.
     fn on_idle_close(&self, log: &Log) {
         self.apply_event(|replica| replica.on_log_opened(log_ends_of(log)));
-        self.is_log_start_explicit.store(log.is_start_explicit(), Ordering::Release);
-        self.had_ended_transactions.store(log.has_ended_transactions(), Ordering::Release);
-        self.closed_last_stable
-            .store(log.last_stable_offset(self.high_watermark()).0, Ordering::Release);
-        self.closed_log_start.store(log.log_start().0, Ordering::Release);
-        self.closed_last_epoch.store(log.last_epoch().0, Ordering::Release);
+        self.is_log_start_explicit
+            .store(log.is_start_explicit(), Ordering::Release);
+        self.had_ended_transactions
+            .store(log.has_ended_transactions(), Ordering::Release);
+        self.closed_last_stable.store(
+            log.last_stable_offset(self.high_watermark()).0,
+            Ordering::Release,
+        );
+        self.closed_log_start
+            .store(log.log_start().0, Ordering::Release);
+        self.closed_last_epoch
+            .store(log.last_epoch().0, Ordering::Release);
         if log.first_open_transaction().is_some() {
             // Only the log knows the last stable offset.
             self.are_offsets_known.store(false, Ordering::Release);
@@ -628,7 +677,10 @@ impl DurableListener for Partition {
 
         // The log may have been reopened meanwhile, and the new one has to stay.
         let current = self.log.load();
-        if current.as_deref().is_some_and(|current| std::ptr::eq(current, log)) {
+        if current
+            .as_deref()
+            .is_some_and(|current| std::ptr::eq(current, log))
+        {
             self.log.compare_and_swap(&*current, None);
         }
         self.wake_fetcher();

@@ -76,7 +76,10 @@ impl Replicator {
 
     /// Applies what the metadata says about the other nodes, and starts the background tasks once there are any. Call it within a tokio runtime at every change, after the partitions were updated from the same metadata image.
     pub fn set_nodes(self: &Arc<Self>, local_broker_epoch: i64, peers: BTreeMap<NodeId, Peer>) {
-        let nodes = Arc::new(ClusterNodes { local_broker_epoch, peers });
+        let nodes = Arc::new(ClusterNodes {
+            local_broker_epoch,
+            peers,
+        });
         let previous_nodes = self.context.nodes.swap(nodes.clone());
         if previous_nodes == nodes {
             return;
@@ -86,7 +89,8 @@ impl Replicator {
             self.spawn(self.clone().run_lag_checks());
         }
 
-        self.sessions.close_stale(|node| self.context.broker_epoch_of(node));
+        self.sessions
+            .close_stale(|node| self.context.broker_epoch_of(node));
         // Fetchers connect to leaders that came back, or have a new address.
         self.context.wake_fetchers();
         // Replicas that have caught up may join the ISR now that their nodes are alive.

@@ -129,7 +129,10 @@ mod tests {
         assert_eq!(throttle.delay(now + Duration::from_secs(60)), DELAY_MAX);
 
         throttle.set_rate(u64::MAX, now);
-        assert_eq!(throttle.delay(now + Duration::from_secs(61)), Duration::ZERO);
+        assert_eq!(
+            throttle.delay(now + Duration::from_secs(61)),
+            Duration::ZERO
+        );
     }
 
     #[test]

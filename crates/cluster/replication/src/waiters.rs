@@ -63,14 +63,19 @@ impl Waiters {
         }
 
         if let Some(key) = previous_key
-            && let Some((_, registered_waker)) =
-                list.find(key).ok().and_then(|index| list.entries.get_mut(index))
+            && let Some((_, registered_waker)) = list
+                .find(key)
+                .ok()
+                .and_then(|index| list.entries.get_mut(index))
         {
             registered_waker.clone_from(waker);
             return previous_key;
         }
 
-        let key = WaiterKey { offset, id: list.next_id };
+        let key = WaiterKey {
+            offset,
+            id: list.next_id,
+        };
         list.next_id += 1;
         // The list is sorted by offset, and a new entry usually belongs at its end.
         let index = match list.entries.last() {
@@ -101,7 +106,9 @@ impl Waiters {
             return PendingWakeups::default();
         }
         list.high_watermark = offset;
-        let count = list.entries.partition_point(|(key, _)| key.offset <= offset);
+        let count = list
+            .entries
+            .partition_point(|(key, _)| key.offset <= offset);
         PendingWakeups(list.take_first(count))
     }
 

@@ -42,7 +42,9 @@ impl Schema {
                 .is_ok_and(|reparsed| reparsed.text() == stored)
         {
             let problem = "its names are ambiguous once each type is defined at its first use";
-            return Err(InvalidSchema(format!("{problem}; give every type a namespace")));
+            return Err(InvalidSchema(format!(
+                "{problem}; give every type a namespace"
+            )));
         }
         Ok(schema)
     }
@@ -64,7 +66,12 @@ impl Schema {
         let types = parser.types;
         let printed = print::print(&types, root, first_local_type).map_err(InvalidSchema)?;
         let table = schema::Table::for_schema(&types, root);
-        Ok(Schema { types, root, printed, table })
+        Ok(Schema {
+            types,
+            root,
+            printed,
+            table,
+        })
     }
 
     pub(crate) fn text(&self) -> String {
@@ -126,7 +133,9 @@ impl Schema {
         let is_null = |branch: &types::Type| matches!(branch.kind, types::TypeKind::Null);
         !matches!(self.types.kind(self.root), types::TypeKind::Union(_))
             || !self.table.has_fields()
-            || !decode::Decoder::new(self, payload).read_branch(self.root).is_ok_and(is_null)
+            || !decode::Decoder::new(self, payload)
+                .read_branch(self.root)
+                .is_ok_and(is_null)
     }
 
     /// Whether the schema is plain `bytes`, which Confluent's framing writes without a length.

@@ -25,8 +25,9 @@ impl<'a> RoundedNumbers<'a> {
         let long_numbers =
             double_literals(json).filter(|(text, _)| text.len() > 15 || text.contains(['e', 'E']));
         let rounded = long_numbers.filter(|(text, double)| !has_same_digits(*double, text));
-        let mut text_by_bits: HashMap<_, _> =
-            rounded.map(|(text, double)| (double.to_bits(), Some(text))).collect();
+        let mut text_by_bits: HashMap<_, _> = rounded
+            .map(|(text, double)| (double.to_bits(), Some(text)))
+            .collect();
         // If two different numbers parse to the same double, its text is ambiguous and becomes `None`.
         if !text_by_bits.is_empty() {
             for (text, double) in double_literals(json) {
@@ -46,21 +47,26 @@ impl<'a> RoundedNumbers<'a> {
 
     /// The text of a number with all its digits. `None` if several numbers of the document have become the same double.
     pub(crate) fn original_text(&self, number: &Number) -> Option<String> {
-        self.entry(number).map_or_else(|| Some(number.to_string()), |text| text.map(str::to_owned))
+        self.entry(number)
+            .map_or_else(|| Some(number.to_string()), |text| text.map(str::to_owned))
     }
 
     /// See [`parse_nearest_float`].
     pub(crate) fn to_nearest_float<T: Float>(&self, number: &Number) -> Option<T> {
         let is_fraction = || number.as_f64().is_some_and(|double| double.fract() != 0.0);
         parse_nearest_float(
-            &self.original_text(number).or_else(|| is_fraction().then(|| number.to_string()))?,
+            &self
+                .original_text(number)
+                .or_else(|| is_fraction().then(|| number.to_string()))?,
         )
     }
 
     /// Whether the number still prints with all its digits after a conversion to `T`.
     pub(crate) fn is_lossless_as<T: Float>(&self, number: &Number) -> bool {
-        self.original_text(number)
-            .is_some_and(|text| text.parse().is_ok_and(|float: T| has_same_digits(float, &text)))
+        self.original_text(number).is_some_and(|text| {
+            text.parse()
+                .is_ok_and(|float: T| has_same_digits(float, &text))
+        })
     }
 
     /// Looks up a JSON number by the bits of its float. Integers have no entry.
@@ -120,8 +126,15 @@ pub(crate) fn has_duplicate_key(value: &Value, json: &str) -> bool {
 
 /// Whether a time in ISO 8601 has the second 60. Libraries read it as 59.
 pub(crate) fn is_leap_second(time: &str) -> bool {
-    let clock = time.split_once(['T', 't', ' ']).map_or(time, |(_, clock)| clock);
-    clock.bytes().filter(|byte| *byte != b':').take_while(u8::is_ascii_digit).skip(4).eq(*b"60")
+    let clock = time
+        .split_once(['T', 't', ' '])
+        .map_or(time, |(_, clock)| clock);
+    clock
+        .bytes()
+        .filter(|byte| *byte != b':')
+        .take_while(u8::is_ascii_digit)
+        .skip(4)
+        .eq(*b"60")
 }
 
 /// The numbers in a JSON text that parse to a double and not to an integer, each with its text.
@@ -143,5 +156,8 @@ fn double_literals(json: &str) -> impl Iterator<Item = (&str, f64)> {
 /// The digits from the first to the last that is not zero.
 fn significant_digits(number: &str) -> String {
     let mantissa = number.split(['e', 'E']).next().unwrap_or_default();
-    mantissa.replace(['-', '+', '.'], "").trim_matches('0').to_owned()
+    mantissa
+        .replace(['-', '+', '.'], "")
+        .trim_matches('0')
+        .to_owned()
 }

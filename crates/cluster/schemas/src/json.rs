@@ -49,7 +49,13 @@ impl Schema {
         size::check_stored(&document.to_string())?;
         let (nodes, root, overrides) = parse::parse(&document, imports).map_err(InvalidSchema)?;
         let table = rows::Table::for_schema(nodes.node(root));
-        Ok(Schema { nodes, root, overriding_anchors: overrides, document, table })
+        Ok(Schema {
+            nodes,
+            root,
+            overriding_anchors: overrides,
+            document,
+            table,
+        })
     }
 
     pub(crate) fn text(&self) -> String {
@@ -131,7 +137,9 @@ impl Schema {
     }
 
     pub(crate) fn decode_row(&self, payload: &[u8]) -> Result<Vec<Cell>, ValidationError> {
-        let text = str::from_utf8(payload).unwrap_or_default().trim_start_matches('\u{feff}');
+        let text = str::from_utf8(payload)
+            .unwrap_or_default()
+            .trim_start_matches('\u{feff}');
         self.table.to_row(self.decode(payload)?, text)
     }
 

@@ -141,12 +141,15 @@ impl Schema {
     /// Decodes a payload to JSON text. For JSON Schema it returns the compacted original if printing the parsed value would change a number or drop a duplicate key.
     pub fn decode_to_text(&self, payload: &[u8]) -> Result<Box<RawValue>, ValidationError> {
         let value = self.decode(payload)?;
-        let json =
-            if matches!(self.0, AnySchema::Json(_)) { str::from_utf8(payload).ok() } else { None };
+        let json = if matches!(self.0, AnySchema::Json(_)) {
+            str::from_utf8(payload).ok()
+        } else {
+            None
+        };
         match json.filter(|text| reformats_a_number(text) || has_duplicate_key(&value, text)) {
-            Some(original) => {
-                RawValue::from_string(forms::json::compact(original.trim_start_matches('\u{feff}')))
-            }
+            Some(original) => RawValue::from_string(forms::json::compact(
+                original.trim_start_matches('\u{feff}'),
+            )),
             None => to_raw_value(&value),
         }
         .map_err(|error| ValidationError::at_path("", error))
@@ -167,7 +170,10 @@ impl Schema {
         message: Option<&str>,
     ) -> Result<Vec<u8>, ValidationError> {
         if has_duplicate_key(value, text) {
-            return Err(ValidationError::at_path("", "an object has the same name twice"));
+            return Err(ValidationError::at_path(
+                "",
+                "an object has the same name twice",
+            ));
         }
         match (&self.0, message) {
             (AnySchema::Protobuf(schema), _) => {
@@ -178,9 +184,9 @@ impl Schema {
             }
             (AnySchema::Json(schema), None) if !reformats_a_number(text) => schema.encode(value),
             // Validate the value, but keep the text, so that its numbers stay as they were written.
-            (AnySchema::Json(schema), None) => {
-                schema.encode(value).map(|_| forms::json::compact(text).into())
-            }
+            (AnySchema::Json(schema), None) => schema
+                .encode(value)
+                .map(|_| forms::json::compact(text).into()),
             _ => Err(ValidationError::at_path(
                 "",
                 "only a Protobuf schema has messages to choose from",

@@ -55,5 +55,8 @@ pub(crate) mod proto {
 /// The values that a payload of this size may decode to. Nulls and defaults take no bytes, so a limit that ignores the
 /// size would let a record of four bytes take hundreds of MiB.
 pub(crate) fn values_max(payload_bytes: usize) -> usize {
-    payload_bytes.saturating_mul(VALUES_PER_BYTE).saturating_add(VALUES_FREE).min(VALUES_MAX)
+    payload_bytes
+        .saturating_mul(VALUES_PER_BYTE)
+        .saturating_add(VALUES_FREE)
+        .min(VALUES_MAX)
 }

@@ -24,17 +24,26 @@ pub struct ValidationError {
 
 impl ValidationError {
     pub(crate) fn at_path(path: impl Display, problem: impl Display) -> ValidationError {
-        ValidationError { path: path.to_string(), problem: problem.to_string() }
+        ValidationError {
+            path: path.to_string(),
+            problem: problem.to_string(),
+        }
     }
 
     /// Puts the name of the enclosing field before the path.
     pub(crate) fn in_field(self, name: &str) -> ValidationError {
-        ValidationError { path: join_path(&excerpt(name), &self.path), ..self }
+        ValidationError {
+            path: join_path(&excerpt(name), &self.path),
+            ..self
+        }
     }
 
     /// Puts the index of the enclosing array item before the path.
     pub(crate) fn in_item(self, index: usize) -> ValidationError {
-        ValidationError { path: join_path(&format!("[{index}]"), &self.path), ..self }
+        ValidationError {
+            path: join_path(&format!("[{index}]"), &self.path),
+            ..self
+        }
     }
 }
 
@@ -55,8 +64,16 @@ pub struct Incompatibility {
 
 impl Display for Incompatibility {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let location = if self.path.is_empty() { "the top" } else { &self.path };
-        write!(f, "{} at {location}: {}. {}.", self.rule, self.problem, self.fix)
+        let location = if self.path.is_empty() {
+            "the top"
+        } else {
+            &self.path
+        };
+        write!(
+            f,
+            "{} at {location}: {}. {}.",
+            self.rule, self.problem, self.fix
+        )
     }
 }
 
@@ -87,5 +104,8 @@ impl WorkBudget {
 pub struct BudgetExceeded;
 
 pub(crate) fn expected_error(what: impl std::fmt::Display, value: &Value) -> ValidationError {
-    ValidationError::at_path("", format!("expected {what}, found {}", describe_value(value)))
+    ValidationError::at_path(
+        "",
+        format!("expected {what}, found {}", describe_value(value)),
+    )
 }

@@ -45,20 +45,29 @@ impl Schema {
         let printed = print::print_file(&linked, FieldOrder::Declared)?;
         let messages = MessageIndex::for_file(&linked.file);
         if let Source::Text(text) = source {
-            return Ok(Schema { linked, messages, text: text.to_owned(), printed });
+            return Ok(Schema {
+                linked,
+                messages,
+                text: text.to_owned(),
+                printed,
+            });
         }
 
         // The registry stores only text, so a descriptor is printed and parsed again. That rejects one which could not be read back.
         let unprintable =
             |reason: &str| InvalidSchema(format!("the descriptor has no .proto text: {reason}"));
         if printed.len() > TEXT_BYTES_MAX {
-            return Err(unprintable(&format!("it would have more than {TEXT_BYTES_MAX} bytes")));
+            return Err(unprintable(&format!(
+                "it would have more than {TEXT_BYTES_MAX} bytes"
+            )));
         }
 
         let reparsed = Schema::parse(&printed, imports).map_err(|reason| unprintable(&reason.0))?;
         // Records name their message by position, so the positions must survive printing.
         if !reparsed.messages.has_same_indexes(&messages) {
-            return Err(unprintable("its groups are not in the order of their fields"));
+            return Err(unprintable(
+                "its groups are not in the order of their fields",
+            ));
         }
         Ok(reparsed)
     }
@@ -111,26 +120,37 @@ impl Schema {
 
     /// Whether a payload's table row holds all its data. Rows have no extensions, unknown fields or nanoseconds, and without message indexes the payload's message type is only a guess.
     pub(crate) fn is_row_lossless(&self, payload: &[u8]) -> bool {
-        self.messages.split_at_indexes(payload).is_ok_and(|(_, message, body)| {
-            let is_extension = |number| self.messages.extension(message, number).is_some();
-            let has_extension = || wire::fields(body).any(|(number, _)| is_extension(number));
-            let is_extended = message.extension_ranges().len() > 0 && has_extension();
-            !is_extended
-                && !rows::has_nanoseconds(message, body)
-                && !rows::has_unknown_fields(message, body, 0)
-        })
+        self.messages
+            .split_at_indexes(payload)
+            .is_ok_and(|(_, message, body)| {
+                let is_extension = |number| self.messages.extension(message, number).is_some();
+                let has_extension = || wire::fields(body).any(|(number, _)| is_extension(number));
+                let is_extended = message.extension_ranges().len() > 0 && has_extension();
+                !is_extended
+                    && !rows::has_nanoseconds(message, body)
+                    && !rows::has_unknown_fields(message, body, 0)
+            })
     }
 
     pub(crate) fn table_index(&self, payload: &[u8]) -> Result<usize, ValidationError> {
-        self.messages.split_payload(payload).map(|(table, ..)| table)
+        self.messages
+            .split_payload(payload)
+            .map(|(table, ..)| table)
     }
 
     pub(crate) fn columns(&self, table: usize) -> Vec<Column> {
-        self.messages.get(table).map(rows::columns).unwrap_or_default()
+        self.messages
+            .get(table)
+            .map(rows::columns)
+            .unwrap_or_default()
     }
 
     pub(crate) fn decode_row(&self, payload: &[u8]) -> Result<Vec<Cell>, ValidationError> {
         let (_, message, body) = self.messages.split_payload(payload)?;
-        rows::decode_row(&mut decode::Decoder::new(&self.messages, body), message, body)
+        rows::decode_row(
+            &mut decode::Decoder::new(&self.messages, body),
+            message,
+            body,
+        )
     }
 }

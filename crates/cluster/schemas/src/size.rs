@@ -12,7 +12,11 @@ pub(crate) fn check_stored(text: &str) -> Result<(), InvalidSchema> {
 
 /// Fails if a schema's text is too large, alone or together with its imports.
 pub(crate) fn check_size(text: &str, imports: &[Import]) -> Result<(), InvalidSchema> {
-    let total_bytes = text.len() + imports.iter().map(|import| import.text.len()).sum::<usize>();
+    let total_bytes = text.len()
+        + imports
+            .iter()
+            .map(|import| import.text.len())
+            .sum::<usize>();
     if text.len() > TEXT_BYTES_MAX {
         return Err(InvalidSchema(format!(
             "it has {} bytes, and the limit is {TEXT_BYTES_MAX}",

@@ -34,7 +34,11 @@ fn check_json_limits(bytes: &[u8]) -> Result<(), String> {
             return Err(too_deep_message());
         }
     }
-    if values > VALUES_MAX { Err(too_many_message()) } else { Ok(()) }
+    if values > VALUES_MAX {
+        Err(too_many_message())
+    } else {
+        Ok(())
+    }
 }
 
 pub(crate) fn too_deep_message() -> String {
@@ -64,9 +68,12 @@ pub(crate) fn as_integer(value: &Value) -> Option<i128> {
     let is_exact_integer =
         |double: &f64| double.fract() == 0.0 && double.abs() < 9_007_199_254_740_992.0;
     let number = value.as_number()?;
-    number
-        .as_i128()
-        .or_else(|| number.as_f64().filter(is_exact_integer).map(|double| double as i128))
+    number.as_i128().or_else(|| {
+        number
+            .as_f64()
+            .filter(is_exact_integer)
+            .map(|double| double as i128)
+    })
 }
 
 /// Shortens user input and escapes its control characters, so that an error message can quote it.
@@ -74,9 +81,17 @@ pub(crate) fn excerpt(text: &str) -> String {
     let mut chars = text.chars();
     let mut out = String::new();
     for char in chars.by_ref().take(QUOTED_CHARS_MAX) {
-        if char.is_control() { out.extend(char.escape_default()) } else { out.push(char) }
+        if char.is_control() {
+            out.extend(char.escape_default())
+        } else {
+            out.push(char)
+        }
     }
-    if chars.next().is_some() { out + "..." } else { out }
+    if chars.next().is_some() {
+        out + "..."
+    } else {
+        out
+    }
 }
 
 /// Describes a JSON value for an error message.
@@ -94,7 +109,11 @@ pub(crate) fn list_names<T: AsRef<str>>(names: impl IntoIterator<Item = T>) -> S
     let mut names = names.into_iter();
     let first =
         Vec::from_iter(names.by_ref().take(10).map(|name| excerpt(name.as_ref()))).join(", ");
-    if names.next().is_some() { first + " and more" } else { first }
+    if names.next().is_some() {
+        first + " and more"
+    } else {
+        first
+    }
 }
 
 /// The path of `inner` within `outer`. Either can be empty.

@@ -56,7 +56,12 @@ struct PendingLines {
 
 impl AuditLog {
     pub(crate) fn new(env: Env, path: PathBuf) -> Arc<AuditLog> {
-        Arc::new(AuditLog { env, path, pending: Mutex::default(), write_lock: Mutex::default() })
+        Arc::new(AuditLog {
+            env,
+            path,
+            pending: Mutex::default(),
+            write_lock: Mutex::default(),
+        })
     }
 
     /// Queues one JSON line for the audit log, with the `operation`, its `subject` and its `result`. Drops and counts the line if too much is queued, or if events of its kind exceed their rate limit. Changes have no rate limit.
@@ -105,14 +110,21 @@ impl AuditLog {
             env::blocking(move || audit.flush());
         }
 
-        pending.text.push_str(&forms::text::escape_controls_multiline(&format!("{line}\n")));
+        pending
+            .text
+            .push_str(&forms::text::escape_controls_multiline(&format!(
+                "{line}\n"
+            )));
         pending.events += 1 + dropped_events;
     }
 
     /// Writes the queued lines to the audit log. On a new node, they stay queued until the log's directory exists. The events of a failed write count as dropped.
     pub(crate) fn flush(&self) {
         let mut last_write_failed = self.write_lock.lock();
-        let can_write = self.path.parent().is_none_or(|directory| self.env.disk.exists(directory));
+        let can_write = self
+            .path
+            .parent()
+            .is_none_or(|directory| self.env.disk.exists(directory));
         let mut pending = self.pending.lock();
         if !can_write && !pending.has_directory {
             return;
@@ -145,7 +157,11 @@ impl AuditLog {
     /// Appends lines to the file, and rotates it once it is full. Opens the file each time, so that another program may move it away.
     fn append(&self, lines: &[u8]) -> io::Result<()> {
         let disk = &self.env.disk;
-        let mode = if disk.exists(&self.path) { OpenMode::Write } else { OpenMode::CreateSecret };
+        let mode = if disk.exists(&self.path) {
+            OpenMode::Write
+        } else {
+            OpenMode::CreateSecret
+        };
         let file = disk.open(&self.path, mode)?;
         let len = file.len()?;
         if let Err(error) = file.write_all_at(&[IoSlice::new(lines)], len) {
@@ -157,7 +173,9 @@ impl AuditLog {
         }
 
         let rotated_path = |index: u32| self.path.with_extension(format!("log.{index}"));
-        for index in (1..AUDIT_FILES_KEPT).rev().filter(|index| disk.exists(&rotated_path(*index)))
+        for index in (1..AUDIT_FILES_KEPT)
+            .rev()
+            .filter(|index| disk.exists(&rotated_path(*index)))
         {
             disk.rename(&rotated_path(index), &rotated_path(index + 1))?;
         }
@@ -187,7 +205,8 @@ const CHANGES_MAX: usize = 500;
 
 /// Truncates a text to [`TEXT_BYTES_MAX`].
 fn truncate(text: &str) -> &str {
-    text.get(..text.floor_char_boundary(TEXT_BYTES_MAX)).unwrap_or_default()
+    text.get(..text.floor_char_boundary(TEXT_BYTES_MAX))
+        .unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -44,13 +44,23 @@ impl<'a> RecordAuthor<'a> {
         user: Option<UserId>,
         destination: Destination<'a>,
     ) -> RecordAuthor<'a> {
-        RecordAuthor { principal, user: user.unwrap_or_default(), address, destination }
+        RecordAuthor {
+            principal,
+            user: user.unwrap_or_default(),
+            address,
+            destination,
+        }
     }
 
     /// Encodes who produced a delayed record, for storage. The fields are separated by NUL; only the last one can contain a NUL that a client has chosen. A letter gives the destination: `t` for the topic, `x` for an AMQP exchange, `m` for MQTT.
     #[must_use]
     pub fn encode(&self) -> String {
-        let RecordAuthor { principal, user: UserId(user), address, destination } = self;
+        let RecordAuthor {
+            principal,
+            user: UserId(user),
+            address,
+            destination,
+        } = self;
         let identity = format!("{address}\0{principal}\0{user:x}");
         match destination {
             Destination::Topic => format!("{identity}\0t"),
@@ -74,7 +84,12 @@ impl<'a> RecordAuthor<'a> {
             }
             _ => Destination::Topic,
         };
-        Some(RecordAuthor { principal, user, address, destination })
+        Some(RecordAuthor {
+            principal,
+            user,
+            address,
+            destination,
+        })
     }
 
     /// For a record that the broker delivers later: the deny ACL that would now stop its producer (the author) from sending it. The record is stored in `topic`.
@@ -108,7 +123,12 @@ impl<'a> RecordAuthor<'a> {
         acls: &'p Acls,
         topic: &str,
     ) -> Option<&'p Acl> {
-        let RecordAuthor { principal, address, destination, .. } = *self;
+        let RecordAuthor {
+            principal,
+            address,
+            destination,
+            ..
+        } = *self;
         let is_super_user = || config.super_users.iter().any(|user| user == principal);
         if !config.enforces_acls || !acls.has_denials(principal) || is_super_user() {
             return None;
@@ -138,24 +158,49 @@ mod tests {
         let mut policy = Policy::default();
         for name in ["pay", "@/late", "mqtt:plant/%c/#"] {
             let acl = Acl::allowing("User:*", Action::Write, Resource::topic(name));
-            let acl = Acl { allows: false, host: "10.0.0.0/8".to_owned(), ..acl };
+            let acl = Acl {
+                allows: false,
+                host: "10.0.0.0/8".to_owned(),
+                ..acl
+            };
             policy.apply(&access::PolicyChange::AddAcl(acl));
         }
 
-        let valve = Destination::Mqtt { client: "valve", name: "plant/valve/set" };
-        let pump = Destination::Mqtt { client: "pump", name: "plant/valve/set" };
+        let valve = Destination::Mqtt {
+            client: "valve",
+            name: "plant/valve/set",
+        };
+        let pump = Destination::Mqtt {
+            client: "pump",
+            name: "plant/valve/set",
+        };
         for (principal, network, destination, topic, is_denied) in [
             ("User:eve", 10, Destination::Topic, "pay", true),
             ("User:eve", 11, Destination::Topic, "pay", false),
             ("User:admin", 10, Destination::Topic, "pay", false),
-            ("User:eve", 10, Destination::Exchange("@/late"), "jobs", true),
-            ("User:eve", 10, Destination::Exchange("@/other"), "jobs", false),
+            (
+                "User:eve",
+                10,
+                Destination::Exchange("@/late"),
+                "jobs",
+                true,
+            ),
+            (
+                "User:eve",
+                10,
+                Destination::Exchange("@/other"),
+                "jobs",
+                false,
+            ),
             ("User:eve", 10, valve, "mqtt", true),
             ("User:eve", 10, pump, "mqtt", false),
         ] {
             let author =
                 RecordAuthor::new((principal, [network, 0, 0, 1].into()), None, destination);
-            assert_eq!(RecordAuthor::decode(author.encode().as_bytes()), Some(author));
+            assert_eq!(
+                RecordAuthor::decode(author.encode().as_bytes()),
+                Some(author)
+            );
             assert_eq!(
                 author.denying_acl(&config, &policy, topic).is_some(),
                 is_denied,

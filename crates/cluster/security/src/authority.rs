@@ -41,12 +41,17 @@ impl CertificateAuthority {
     /// Creates a self-signed CA with a new key. Its name follows from its key, so that two CAs differ in a truststore.
     pub fn create(env: &Env) -> Result<CertificateAuthority, SetupError> {
         let key = KeyPair::generate().map_err(with_context("cannot create a key"))?;
-        let id = key.public_key_raw().last_chunk().map_or(0, |bytes| u32::from_be_bytes(*bytes));
+        let id = key
+            .public_key_raw()
+            .last_chunk()
+            .map_or(0, |bytes| u32::from_be_bytes(*bytes));
 
         let mut params = certificate_params(env, &format!("Walser CA {id:08x}"), AUTHORITY_DAYS);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let certificate = params.self_signed(&key).map_err(with_context("cannot sign"))?;
+        let certificate = params
+            .self_signed(&key)
+            .map_err(with_context("cannot sign"))?;
 
         CertificateAuthority::from_store(
             env,
@@ -68,7 +73,10 @@ impl CertificateAuthority {
     /// The value of `cluster.authority.location` at the node's last start, as recorded in its security directory.
     #[must_use]
     pub fn external_location(env: &Env, security_dir: &SecurityDir) -> Option<PathBuf> {
-        let path = env.disk.read(&security_dir.ca_location_file(), STORE_BYTES_MAX).ok()?;
+        let path = env
+            .disk
+            .read(&security_dir.ca_location_file(), STORE_BYTES_MAX)
+            .ok()?;
         Some(String::from_utf8_lossy(&path).into_owned().into())
     }
 
@@ -101,10 +109,15 @@ impl CertificateAuthority {
             StoreContents::load(env, store, &Secret::default())?;
         let mut certificates = certificates.into_iter();
         let (Some(key), Some(certificate)) = (key, certificates.next()) else {
-            return Err(SetupError(format!("{name} has no key; copy it from another node")));
+            return Err(SetupError(format!(
+                "{name} has no key; copy it from another node"
+            )));
         };
-        let authority =
-            CertificateAuthority { key, certificate, also_trusted: certificates.collect() };
+        let authority = CertificateAuthority {
+            key,
+            certificate,
+            also_trusted: certificates.collect(),
+        };
 
         // Nodes trust every certificate in the file. With an intermediate authority's chain, its root could issue certificates of nodes.
         let parsed = authority.certificates()?;
@@ -118,7 +131,9 @@ impl CertificateAuthority {
             )));
         }
 
-        authority.signer().map_err(with_context(format!("cannot use {name}")))?;
+        authority
+            .signer()
+            .map_err(with_context(format!("cannot use {name}")))?;
         Ok(authority)
     }
 
@@ -136,7 +151,9 @@ impl CertificateAuthority {
     /// The certificates of all trusted authorities, as clients need them.
     #[must_use]
     pub fn trusted_pem(&self) -> String {
-        self.trusted().map(|der| pem_block("CERTIFICATE", der)).collect()
+        self.trusted()
+            .map(|der| pem_block("CERTIFICATE", der))
+            .collect()
     }
 
     /// The key and all certificates, which [`CertificateAuthority::from_file`] reads.
@@ -167,7 +184,10 @@ impl CertificateAuthority {
     pub fn with_trust_of(&self, other: &CertificateAuthority) -> CertificateAuthority {
         let is_new =
             |der: &&CertificateDer<'static>| !self.trusted().any(|trusted| trusted == *der);
-        let also_trusted = self.also_trusted.iter().chain(other.trusted().filter(is_new));
+        let also_trusted = self
+            .also_trusted
+            .iter()
+            .chain(other.trusted().filter(is_new));
         CertificateAuthority {
             also_trusted: also_trusted.cloned().collect(),
             ..self.without_other_trust()
@@ -201,7 +221,9 @@ impl CertificateAuthority {
         let host_params = CertificateParams::new(hosts)
             .map_err(with_context("a host does not fit into a certificate"))?;
         params.subject_alt_names = host_params.subject_alt_names;
-        params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
+        params
+            .extended_key_usages
+            .push(ExtendedKeyUsagePurpose::ServerAuth);
         self.issue(env, params)
     }
 
@@ -210,15 +232,21 @@ impl CertificateAuthority {
         params.is_ca = IsCa::ExplicitNoCa;
         params.use_authority_key_identifier_extension = true;
         params.key_usages.push(KeyUsagePurpose::DigitalSignature);
-        params.extended_key_usages.push(ExtendedKeyUsagePurpose::ClientAuth);
+        params
+            .extended_key_usages
+            .push(ExtendedKeyUsagePurpose::ClientAuth);
 
         let key = KeyPair::generate().map_err(with_context("cannot create a key"))?;
         let serial = certificate::serial_number(env.clock.wall_ms(), key.public_key_raw());
         params.serial_number = Some(serial.into());
         let issuer = Issuer::from_ca_cert_der(&self.certificate, self.signer()?)
             .map_err(with_context("cannot sign"))?;
-        let certificate = params.signed_by(&key, &issuer).map_err(with_context("cannot sign"))?;
-        Ok(Secret::new(key.serialize_pem() + &certificate.pem() + &self.certificate_pem()))
+        let certificate = params
+            .signed_by(&key, &issuer)
+            .map_err(with_context("cannot sign"))?;
+        Ok(Secret::new(
+            key.serialize_pem() + &certificate.pem() + &self.certificate_pem(),
+        ))
     }
 
     /// Writes a new key and certificate for the node to its security directory.
@@ -249,16 +277,25 @@ impl CertificateAuthority {
         let chain = Certificate::read_all(env, &security_dir.node_key_file(), &Secret::default())
             .unwrap_or_default();
         // A usable file has the certificate of the node and that of its CA. Anything else is replaced.
-        let [leaf, issuer] = chain.as_slice() else { return self.renew(env, security_dir, hosts) };
+        let [leaf, issuer] = chain.as_slice() else {
+            return self.renew(env, security_dir, hosts);
+        };
         let is_from_this_ca = *issuer == Certificate::parse(&self.certificate)?;
 
-        let missing_hosts: Vec<String> =
-            hosts.iter().filter(|host| !leaf.hosts.contains(host)).cloned().collect();
+        let missing_hosts: Vec<String> = hosts
+            .iter()
+            .filter(|host| !leaf.hosts.contains(host))
+            .cloned()
+            .collect();
         let is_far_from_expiry = leaf.expires_ms - env.clock.wall_ms() > EXPIRY_NOTICE_MS;
         if is_from_this_ca && missing_hosts.is_empty() && is_far_from_expiry && !is_revoked(leaf) {
             return Ok(());
         }
-        self.renew(env, security_dir, &[missing_hosts, leaf.hosts.clone()].concat())
+        self.renew(
+            env,
+            security_dir,
+            &[missing_hosts, leaf.hosts.clone()].concat(),
+        )
     }
 
     /// Writes this CA to a node's security directory. A running node picks it up within seconds.

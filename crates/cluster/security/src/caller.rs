@@ -63,7 +63,11 @@ impl Caller {
         detail: CredentialDetail,
     ) -> Result<Caller, LoginEnded> {
         let login = Login::new(policy, user, method)?;
-        Ok(Caller::new(user, address, Authentication::User(Arc::new((login, detail)))))
+        Ok(Caller::new(
+            user,
+            address,
+            Authentication::User(Arc::new((login, detail))),
+        ))
     }
 
     /// `User:NAME`.
@@ -99,20 +103,25 @@ impl Caller {
     /// Whether it may use the requests for delegation tokens. A token must not prolong itself.
     #[must_use]
     pub fn may_manage_tokens(&self) -> bool {
-        self.login().is_some_and(|login| !matches!(login.method(), AuthMethod::Token(_)))
+        self.login()
+            .is_some_and(|login| !matches!(login.method(), AuthMethod::Token(_)))
     }
 
     /// The id of its certificate's key, if it is a client that has logged in with a certificate.
     #[must_use]
     pub fn key_id(&self) -> Option<&str> {
-        let AuthMethod::Certificate { key_id, .. } = self.login()?.method() else { return None };
+        let AuthMethod::Certificate { key_id, .. } = self.login()?.method() else {
+            return None;
+        };
         Some(key_id)
     }
 
     /// Its login, if it has logged in as a user.
     #[must_use]
     pub fn login(&self) -> Option<&Login> {
-        let Authentication::User(proof) = &self.authentication else { return None };
+        let Authentication::User(proof) = &self.authentication else {
+            return None;
+        };
         Some(&proof.0)
     }
 
@@ -132,7 +141,10 @@ impl Caller {
     /// Whether it has logged in as a user.
     #[must_use]
     pub fn is_user(&self) -> bool {
-        !matches!(self.authentication, Authentication::None | Authentication::Node)
+        !matches!(
+            self.authentication,
+            Authentication::None | Authentication::Node
+        )
     }
 
     /// Its principal, if it has logged in as a user. Per-user limits apply only to such a caller.

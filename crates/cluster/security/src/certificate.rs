@@ -59,7 +59,11 @@ impl Certificate {
             &KeyStoreSource::File(path.to_owned(), password.clone()),
             password,
         )?;
-        contents.certificates.iter().map(|der| Certificate::parse(der)).collect()
+        contents
+            .certificates
+            .iter()
+            .map(|der| Certificate::parse(der))
+            .collect()
     }
 
     /// Parses an X.509 certificate in DER. Does not verify it. A certificate without a key usage extension is good for every use.
@@ -89,8 +93,15 @@ impl Certificate {
                 && parsed.key_usage().is_ok_and(|usage| {
                     usage.is_none_or(|extension| extension.value.digital_signature())
                 }),
-            not_before_ms: parsed.validity().not_before.timestamp().saturating_mul(1000),
-            issued_ms: issued_ms(parsed.raw_serial(), parsed.validity().not_before.timestamp()),
+            not_before_ms: parsed
+                .validity()
+                .not_before
+                .timestamp()
+                .saturating_mul(1000),
+            issued_ms: issued_ms(
+                parsed.raw_serial(),
+                parsed.validity().not_before.timestamp(),
+            ),
             expires_ms: parsed.validity().not_after.timestamp().saturating_mul(1000),
             is_authority: parsed.is_ca(),
             key_id: hex::encode(digest::digest(&digest::SHA256, parsed.public_key().raw).as_ref())
@@ -115,9 +126,13 @@ fn issued_ms(serial: &[u8], not_before_seconds: i64) -> i64 {
     let not_before_ms = not_before_seconds.saturating_mul(1000);
     // The cluster's CA backdates the validity by a day; a minute more allows for rounding. Any other time in the serial number is a coincidence.
     let plausible = not_before_ms..not_before_ms.saturating_add(DAY_MS + 60_000);
-    let time_bytes = serial.strip_prefix(SERIAL_PREFIX).and_then(<[u8]>::first_chunk);
+    let time_bytes = serial
+        .strip_prefix(SERIAL_PREFIX)
+        .and_then(<[u8]>::first_chunk);
     let time_ms = time_bytes.map(|bytes| i64::from_be_bytes(*bytes));
-    time_ms.filter(|time_ms| plausible.contains(time_ms)).unwrap_or(not_before_ms)
+    time_ms
+        .filter(|time_ms| plausible.contains(time_ms))
+        .unwrap_or(not_before_ms)
 }
 
 /// The DNS name or IP address in a subject alternative name. `None` for other kinds of names.
@@ -136,7 +151,12 @@ fn host_of_alt_name(name: &GeneralName<'_>) -> Option<String> {
 fn format_distinguished_name(name: &X509Name<'_>) -> String {
     let mut parts: Vec<_> = name
         .iter()
-        .map(|part| part.iter().map(format_attribute).collect::<Vec<_>>().join("+"))
+        .map(|part| {
+            part.iter()
+                .map(format_attribute)
+                .collect::<Vec<_>>()
+                .join("+")
+        })
         .collect();
     // RFC 2253 lists the parts in the reverse order of the certificate.
     parts.reverse();
@@ -164,7 +184,12 @@ fn format_attribute(attribute: &AttributeTypeAndValue<'_>) -> String {
 
     let value = attribute.attr_value();
     let name = short_name.unwrap_or(&oid);
-    format!("{name}=#{:02x}{:02x}{}", value.tag().0, value.data.len(), hex::encode(value.data))
+    format!(
+        "{name}=#{:02x}{:02x}{}",
+        value.tag().0,
+        value.data.len(),
+        hex::encode(value.data)
+    )
 }
 
 /// Escapes the value of an attribute in a subject, as RFC 2253 demands.

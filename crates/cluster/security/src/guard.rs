@@ -113,7 +113,11 @@ impl SecurityGuard {
         let security_dir = SecurityDir::in_data_dir(&broker_config.metadata_log_dir);
         let revoked_keys = Arc::new(RevokedKeys::load(env, &security_dir));
         let mut authority = None;
-        if config.listeners.iter().any(ListenerSecurity::uses_cluster_ca) {
+        if config
+            .listeners
+            .iter()
+            .any(ListenerSecurity::uses_cluster_ca)
+        {
             authority = Some(find_authority(env, broker_config, &security_dir).await?);
         }
 
@@ -133,8 +137,10 @@ impl SecurityGuard {
                 None => None,
             };
             let is_inter_broker = settings.name == broker_config.node_listener;
-            let mut addresses =
-                broker_config.advertised_listeners.iter().chain(&broker_config.listeners);
+            let mut addresses = broker_config
+                .advertised_listeners
+                .iter()
+                .chain(&broker_config.listeners);
             let advertised = addresses.find(|listener| listener.name == settings.name);
             listeners.push(Arc::new(ListenerState {
                 advertised_host: advertised.map(|listener| normalize_host(&listener.host)),
@@ -226,12 +232,15 @@ impl SecurityGuard {
         if let Some(audit) = &self.audit {
             audit.on_directory_created();
         }
-        let Some(authority) = authority else { return Ok(()) };
+        let Some(authority) = authority else {
+            return Ok(());
+        };
 
         // If the node was removed from a cluster, a marker file says so, and its old keys are deleted first. The marker goes last, so that a start after a crash repeats these steps.
         self.delete_keys_if_removed()?;
         self.store_authority(&authority)?;
-        self.security_dir.remove(&self.env, &self.security_dir.removal_marker_file())?;
+        self.security_dir
+            .remove(&self.env, &self.security_dir.removal_marker_file())?;
         self.reload_authority()?;
         self.update_security_files()?;
         security_dir::write_if_changed(
@@ -263,7 +272,10 @@ impl SecurityGuard {
     /// A copy of the `Env` (clock, disk and network) whose outgoing connections present this node's certificate, if the inter-broker listener uses TLS.
     #[must_use]
     pub fn inter_broker_env(&self) -> Env {
-        let listener = self.listeners.iter().find(|listener| listener.is_inter_broker);
+        let listener = self
+            .listeners
+            .iter()
+            .find(|listener| listener.is_inter_broker);
         match listener.and_then(|listener| listener.keyring.clone()) {
             Some(keyring) if keyring.tls_configs.load().for_nodes.is_some() => {
                 crate::tls::env_with_handshake(&self.env, NodeDialer(keyring))
@@ -295,7 +307,8 @@ impl SecurityGuard {
         if !Arc::ptr_eq(policy.revoked_keys(), &self.revoked_keys.0.load()) {
             self.revoked_keys.0.store(policy.revoked_keys().clone());
         }
-        self.has_quotas.store(!policy.quotas().is_empty(), Ordering::Release);
+        self.has_quotas
+            .store(!policy.quotas().is_empty(), Ordering::Release);
     }
 
     /// Collects the settings that decide who can manage users: the super users, and who can authenticate without a stored credential. `None` if everybody may do everything.
@@ -306,10 +319,17 @@ impl SecurityGuard {
         }
 
         let listeners = &self.config.listeners;
-        let super_user_names =
-            self.config.super_users.iter().filter_map(|user| user.strip_prefix("User:"));
-        let jaas_users = listeners.iter().flat_map(|listener| listener.plain_users.keys().cloned());
-        let admits_anonymous = listeners.iter().any(|listener| !listener.has_authentication());
+        let super_user_names = self
+            .config
+            .super_users
+            .iter()
+            .filter_map(|user| user.strip_prefix("User:"));
+        let jaas_users = listeners
+            .iter()
+            .flat_map(|listener| listener.plain_users.keys().cloned());
+        let admits_anonymous = listeners
+            .iter()
+            .any(|listener| !listener.has_authentication());
         Some(AdministratorSettings {
             super_users: super_user_names.map(str::to_owned).collect(),
             listed_users: jaas_users
@@ -333,7 +353,11 @@ impl SecurityGuard {
     /// This node as a caller, with all permissions.
     #[must_use]
     pub fn local_node_caller(&self) -> Caller {
-        Caller::new("this-node", std::net::Ipv4Addr::LOCALHOST.into(), Authentication::Node)
+        Caller::new(
+            "this-node",
+            std::net::Ipv4Addr::LOCALHOST.into(),
+            Authentication::Node,
+        )
     }
 
     /// Counts a new connection until it authenticates. `None` if its address has too many of those, and it has to be closed.
@@ -386,11 +410,15 @@ impl SecurityGuard {
     }
 
     fn find_listener(&self, name: &str) -> Option<&Arc<ListenerState>> {
-        self.listeners.iter().find(|listener| listener.settings.name == name)
+        self.listeners
+            .iter()
+            .find(|listener| listener.settings.name == name)
     }
 
     fn keyrings(&self) -> impl Iterator<Item = &Keyring> {
-        self.listeners.iter().filter_map(|listener| listener.keyring.as_deref())
+        self.listeners
+            .iter()
+            .filter_map(|listener| listener.keyring.as_deref())
     }
 }
 
@@ -455,12 +483,16 @@ async fn find_authority(
 /// Every host name and address by which clients may reach this node, which its certificate has to list.
 fn certificate_hosts(config: &BrokerConfig) -> Vec<String> {
     let listeners = config.advertised_listeners.iter().chain(&config.listeners);
-    let listener_hosts =
-        listeners.filter(|listener| !listener.is_wildcard()).map(|listener| listener.host.as_str());
+    let listener_hosts = listeners
+        .filter(|listener| !listener.is_wildcard())
+        .map(|listener| listener.host.as_str());
     let extra_hosts = config.security.certificate_hosts.iter().map(String::as_str);
     let loopback = ["localhost", "127.0.0.1", "::1"];
-    let mut hosts: Vec<_> =
-        listener_hosts.chain(extra_hosts).chain(loopback).map(normalize_host).collect();
+    let mut hosts: Vec<_> = listener_hosts
+        .chain(extra_hosts)
+        .chain(loopback)
+        .map(normalize_host)
+        .collect();
     hosts.sort();
     hosts.dedup();
     hosts
@@ -468,10 +500,14 @@ fn certificate_hosts(config: &BrokerConfig) -> Vec<String> {
 
 /// The keys of the CAs that any listener trusts for clients.
 fn trusted_ca_keys(listeners: &[Arc<ListenerState>]) -> BTreeSet<String> {
-    trusted_certificates(listeners).map(|trusted| trusted.key_id).collect()
+    trusted_certificates(listeners)
+        .map(|trusted| trusted.key_id)
+        .collect()
 }
 
 fn trusted_certificates(listeners: &[Arc<ListenerState>]) -> impl Iterator<Item = Certificate> {
-    let keyrings = listeners.iter().filter_map(|listener| listener.keyring.as_ref());
+    let keyrings = listeners
+        .iter()
+        .filter_map(|listener| listener.keyring.as_ref());
     keyrings.flat_map(|keyring| keyring.tls_configs.load().material.trusted_certificates())
 }

@@ -41,10 +41,16 @@ impl CertificateAuthority {
         let mut ticket = [0; TICKET_BYTES];
         stream.read_exact(&mut ticket).await?;
         let (signed, signature) = ticket.split_at(SIGNED_BYTES);
-        let expires_ms = signed.last_chunk().map_or(0, |bytes| i64::from_be_bytes(*bytes));
+        let expires_ms = signed
+            .last_chunk()
+            .map_or(0, |bytes| i64::from_be_bytes(*bytes));
         let is_valid = self.hmac(signed).matches(signature) && env.clock.wall_ms() < expires_ms;
         // Write errors are ignored: the audit log has to know of a valid ticket even if the peer leaves early.
-        let response = if is_valid { self.secret_pem() } else { Secret::default() };
+        let response = if is_valid {
+            self.secret_pem()
+        } else {
+            Secret::default()
+        };
         let _ = stream.write_all(response.expose()).await;
         let _ = stream.shutdown().await;
         Ok(is_valid)
@@ -53,7 +59,8 @@ impl CertificateAuthority {
     /// Whether a join token was made with a CA that this one trusts.
     pub(crate) fn trusts_join_token(&self, token: &Secret) -> bool {
         decode_ticket(token).is_some_and(|ticket| {
-            self.trusted().any(|certificate| ticket.starts_with(&tls::fingerprint(certificate)))
+            self.trusted()
+                .any(|certificate| ticket.starts_with(&tls::fingerprint(certificate)))
         })
     }
 
@@ -73,7 +80,11 @@ impl CertificateAuthority {
         let mut last_error =
             SetupError("the token names no other member; add one with --join HOST:PORT".to_owned());
         let deadline = env::clock::Deadline::after(FETCH_WITHIN);
-        for member in members.iter().cycle().take_while(|_| !deadline.has_passed()) {
+        for member in members
+            .iter()
+            .cycle()
+            .take_while(|_| !deadline.has_passed())
+        {
             let response = env::clock::timeout(
                 FETCH_WITHIN / 3,
                 request_authority(&pinned_env, member, &ticket),
@@ -103,8 +114,15 @@ impl CertificateAuthority {
 
 /// Decodes the ticket in a token. Returns `None` if the token is incomplete.
 fn decode_ticket(token: &Secret) -> Option<Vec<u8>> {
-    let text = token.expose_text().split('@').next()?.strip_prefix(TOKEN_PREFIX)?;
-    URL_SAFE_NO_PAD.decode(text).ok().filter(|ticket| ticket.len() == TICKET_BYTES)
+    let text = token
+        .expose_text()
+        .split('@')
+        .next()?
+        .strip_prefix(TOKEN_PREFIX)?;
+    URL_SAFE_NO_PAD
+        .decode(text)
+        .ok()
+        .filter(|ticket| ticket.len() == TICKET_BYTES)
 }
 
 /// Sends the ticket of a join token to a member of the cluster, and returns the CA in PEM. The response is empty if the member rejects the ticket.
@@ -113,6 +131,9 @@ async fn request_authority(env: &Env, member: &str, ticket: &[u8]) -> io::Result
     stream.write_all(ticket).await?;
     stream.flush().await?;
     let mut response = Vec::new();
-    stream.take(STORE_BYTES_MAX).read_to_end(&mut response).await?;
+    stream
+        .take(STORE_BYTES_MAX)
+        .read_to_end(&mut response)
+        .await?;
     Ok(response)
 }

@@ -75,8 +75,10 @@ impl Keyring {
         let mut settings = listener.tls.clone();
         let mut initial_settings = listener.tls.clone();
         if let Some(authority) = authority {
-            settings.keystore =
-                Some(KeyStoreSource::File(security_dir.node_key_file(), Secret::default()));
+            settings.keystore = Some(KeyStoreSource::File(
+                security_dir.node_key_file(),
+                Secret::default(),
+            ));
             initial_settings.keystore = Some(KeyStoreSource::Text(
                 authority.issue_for_node(env, &["localhost".to_owned()])?,
             ));
@@ -84,7 +86,11 @@ impl Keyring {
 
         // If all client certificates come from the cluster's CA, their common name is the user name.
         let trusts_only_cluster_ca = authority.is_some() && settings.truststore.is_none();
-        let default_rules = if trusts_only_cluster_ca { "RULE:CN=(.*)/$1/" } else { "DEFAULT" };
+        let default_rules = if trusts_only_cluster_ca {
+            "RULE:CN=(.*)/$1/"
+        } else {
+            "DEFAULT"
+        };
         Ok(Keyring {
             last_contents: Mutex::new(read_store_contents(env, &initial_settings, authority)),
             rejection: Mutex::default(),
@@ -139,12 +145,19 @@ impl Keyring {
             return Ok(true);
         };
 
-        let name = self.settings.keystore.as_ref().map(store::name).unwrap_or_default();
-        *self.rejection.lock() =
-            Some(SetupError(format!("the new certificate in {name} {defect}")));
+        let name = self
+            .settings
+            .keystore
+            .as_ref()
+            .map(store::name)
+            .unwrap_or_default();
+        *self.rejection.lock() = Some(SetupError(format!(
+            "the new certificate in {name} {defect}"
+        )));
         let has_new_trust = !loaded.material.has_same_truststore(&in_use.material);
         if has_new_trust {
-            self.tls_configs.store(Arc::new(load(Some(&in_use.material))?));
+            self.tls_configs
+                .store(Arc::new(load(Some(&in_use.material))?));
         }
         Ok(has_new_trust)
     }
@@ -153,7 +166,11 @@ impl Keyring {
     pub(crate) fn depends_on_key(&self, key_id: &str) -> bool {
         let tls_configs = self.tls_configs.load();
         !self.is_managed
-            && tls_configs.material.chain.first().is_some_and(|leaf| leaf.key_id == key_id)
+            && tls_configs
+                .material
+                .chain
+                .first()
+                .is_some_and(|leaf| leaf.key_id == key_id)
     }
 
     /// Whether an authority that the listener trusts, or one above its own certificate, has this key.
@@ -175,7 +192,9 @@ impl Keyring {
         role: PeerRole,
     ) -> io::Result<(Stream, Option<Certificate>)> {
         let chain = connection.peer_chain();
-        let Some(leaf) = chain.first() else { return Ok((connection.into_stream(None), None)) };
+        let Some(leaf) = chain.first() else {
+            return Ok((connection.into_stream(None), None));
+        };
         let certificate = Certificate::parse(leaf).map_err(io::Error::other)?;
         let peer = Arc::new(Peer {
             role,
@@ -224,7 +243,10 @@ impl Handshake for NodeDialer {
         let host = host.to_owned();
         Box::pin(async move {
             let tls_configs = keyring.tls_configs.load_full();
-            let node_configs = tls_configs.for_nodes.as_ref().ok_or(io::ErrorKind::Unsupported)?;
+            let node_configs = tls_configs
+                .for_nodes
+                .as_ref()
+                .ok_or(io::ErrorKind::Unsupported)?;
             let connection = TlsConnection::dial(node_configs.client.clone(), host, stream).await?;
             let (stream, _) = keyring.admit(connection, PeerRole::Node)?;
             Ok(stream)
@@ -240,7 +262,10 @@ fn read_store_contents(
 ) -> Vec<Option<Secret>> {
     let stores = settings.keystore.iter().chain(&settings.truststore);
     let trusted = authority.map(|authority| Secret::new(authority.trusted_pem()));
-    stores.map(|store| store::read(env, store).ok()).chain([trusted]).collect()
+    stores
+        .map(|store| store::read(env, store).ok())
+        .chain([trusted])
+        .collect()
 }
 
 impl TlsConfigs {
@@ -261,9 +286,11 @@ impl TlsConfigs {
 
         // With the cluster's own CA, nodes trust that CA alone. It issues server certificates only to nodes, so any host will do.
         let node_settings = match cluster_ca {
-            Some(trust) => {
-                TlsSettings { truststore: Some(trust), ignores_host: true, ..settings.clone() }
-            }
+            Some(trust) => TlsSettings {
+                truststore: Some(trust),
+                ignores_host: true,
+                ..settings.clone()
+            },
             None => settings.clone(),
         };
 

@@ -36,8 +36,11 @@ impl PrincipalMapping {
                 )));
             };
 
-            let capture_or =
-                |index, default| captures.get(index).map_or(default, |capture| capture.as_str());
+            let capture_or = |index, default| {
+                captures
+                    .get(index)
+                    .map_or(default, |capture| capture.as_str())
+            };
             // In Java, letters may follow the number of a group. Here they would be part of its name, so `$1` becomes `${1}`.
             let replacement = group_reference.replace_all(capture_or(2, "$0"), "$${$1}");
             rules.push(MappingRule {
@@ -57,8 +60,10 @@ impl PrincipalMapping {
     /// The user name for a certificate's subject, by the first matching rule. `None` if no rule matches, or the name is empty.
     pub(crate) fn user_of(&self, subject: &str) -> Option<String> {
         let rule = self.0.iter().find(|rule| rule.pattern.is_match(subject))?;
-        Some((rule.case)(&rule.pattern.replace(subject, &rule.replacement)))
-            .filter(|name| !name.is_empty())
+        Some((rule.case)(
+            &rule.pattern.replace(subject, &rule.replacement),
+        ))
+        .filter(|name| !name.is_empty())
     }
 }
 
@@ -73,7 +78,10 @@ mod tests {
         assert_eq!(user(rules, "CN=Shop,OU=Apps,O=a/b").unwrap(), "shop");
         assert_eq!(user(rules, "CN=Shop,O=a/b").unwrap(), "SHOP_X/Y");
         assert_eq!(user(rules, "CN=Shop,O=a/bc"), None);
-        assert_eq!(user(&format!("{rules},DEFAULT"), "CN=Shop").unwrap(), "CN=Shop");
+        assert_eq!(
+            user(&format!("{rules},DEFAULT"), "CN=Shop").unwrap(),
+            "CN=Shop"
+        );
         assert_eq!(user("DEFAULT", ""), None);
         assert!(
             PrincipalMapping::parse("RULE:a/b").is_err()

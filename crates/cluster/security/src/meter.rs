@@ -36,7 +36,10 @@ pub(crate) struct TokenBuckets<K> {
 
 impl<K> Default for TokenBuckets<K> {
     fn default() -> Self {
-        TokenBuckets { buckets: HashMap::new(), swept_at: Duration::ZERO }
+        TokenBuckets {
+            buckets: HashMap::new(),
+            swept_at: Duration::ZERO,
+        }
     }
 }
 
@@ -68,7 +71,11 @@ impl<K: Hash + Eq> TokenBuckets<K> {
         let delay =
             Duration::try_from_secs_f64((excess / rate).min(PAUSE_SECONDS_MAX)).unwrap_or_default();
         if delay <= delay_max {
-            *bucket = Bucket { level, updated_at: now.max(bucket.updated_at), rate };
+            *bucket = Bucket {
+                level,
+                updated_at: now.max(bucket.updated_at),
+                rate,
+            };
         }
         delay
     }
@@ -86,15 +93,23 @@ mod tests {
             now += meters.charge("a", 250.0, 1000.0, now, Duration::MAX);
         }
         assert_eq!(now, Duration::from_secs(100));
-        assert_eq!(meters.charge("b", 250.0, 1000.0, now, Duration::MAX), Duration::ZERO);
+        assert_eq!(
+            meters.charge("b", 250.0, 1000.0, now, Duration::MAX),
+            Duration::ZERO
+        );
     }
 
     #[test]
     fn what_is_refused_does_not_count() {
         let mut meters = TokenBuckets::default();
         let mut passes = |second| {
-            meters.charge((), 1.0, 2.0, Duration::from_secs(second), Duration::ZERO).is_zero()
+            meters
+                .charge((), 1.0, 2.0, Duration::from_secs(second), Duration::ZERO)
+                .is_zero()
         };
-        assert_eq!([0, 0, 0, 0, 0, 1].map(&mut passes), [true, true, false, false, false, true]);
+        assert_eq!(
+            [0, 0, 0, 0, 0, 1].map(&mut passes),
+            [true, true, false, false, false, true]
+        );
     }
 }

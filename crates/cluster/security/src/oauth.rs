@@ -48,9 +48,10 @@ impl TokenIssuer {
     ) -> Result<TokenIssuer, SetupError> {
         const SETTING: &str = "sasl.oauthbearer.jwks.endpoint.url";
         let (env, key_source) = match settings.keys_url.strip_prefix("file:") {
-            Some(path) => {
-                (env.clone(), KeySource::File(path.strip_prefix("//").unwrap_or(path).into()))
-            }
+            Some(path) => (
+                env.clone(),
+                KeySource::File(path.strip_prefix("//").unwrap_or(path).into()),
+            ),
             None => {
                 let url: Uri = settings.keys_url.parse().map_err(with_context(SETTING))?;
                 permitted_address(&url, allows_insecure).ok_or_else(|| {
@@ -60,7 +61,13 @@ impl TokenIssuer {
                     Some("https") => tls::dial_with_tls(env, &TlsSettings::default())?,
                     _ => env.clone(),
                 };
-                (env, KeySource::Server { url, allows_insecure })
+                (
+                    env,
+                    KeySource::Server {
+                        url,
+                        allows_insecure,
+                    },
+                )
             }
         };
 
@@ -84,10 +91,15 @@ impl TokenIssuer {
 
     /// Checks a bearer token, and returns its claims. If no cached key has signed it, reads the issuer's keys again and retries, because the issuer may have a new one.
     pub(crate) async fn check(&self, token: &str) -> Result<Claims, TokenRejection> {
-        let check = || self.keys.load().check(token, &self.settings, self.env.clock.wall_ms());
+        let check = || {
+            self.keys
+                .load()
+                .check(token, &self.settings, self.env.clock.wall_ms())
+        };
         // While another login reads the keys, the known ones will do.
         if let Ok(mut read_at) = self.read_at.try_lock() {
-            self.refresh_keys(&mut read_at, self.settings.refresh.max(KEYS_READ_PAUSE)).await;
+            self.refresh_keys(&mut read_at, self.settings.refresh.max(KEYS_READ_PAUSE))
+                .await;
         }
 
         match check() {
@@ -129,7 +141,10 @@ impl TokenIssuer {
     async fn read_keys(&self) -> Result<(), HttpError> {
         let json = match &self.key_source {
             KeySource::File(path) => self.env.disk.read(path, STORE_BYTES_MAX)?.into(),
-            KeySource::Server { url, allows_insecure } => env::clock::timeout(
+            KeySource::Server {
+                url,
+                allows_insecure,
+            } => env::clock::timeout(
                 FETCH_WITHIN / 2,
                 Box::pin(download_keys(&self.env, url.clone(), *allows_insecure)),
             )
@@ -161,9 +176,15 @@ fn resolve_redirect(url: &Uri, location: &str) -> Option<Uri> {
         rest if rest.starts_with("//") => format!("{scheme}:{rest}"),
         path if path.starts_with('/') => format!("{scheme}://{authority}{path}"),
         query if query.starts_with('?') => format!("{scheme}://{authority}{}{query}", url.path()),
-        name => format!("{scheme}://{authority}{}/{name}", url.path().rsplit_once('/')?.0),
+        name => format!(
+            "{scheme}://{authority}{}/{name}",
+            url.path().rsplit_once('/')?.0
+        ),
     };
-    absolute.parse().ok().filter(|next: &Uri| next.scheme() == url.scheme())
+    absolute
+        .parse()
+        .ok()
+        .filter(|next: &Uri| next.scheme() == url.scheme())
 }
 
 /// Downloads an issuer's key set (JWKS), and follows up to [`REDIRECTS_MAX`] redirects. Each URL needs TLS, unless it is local or `allows_insecure`.
@@ -171,8 +192,13 @@ async fn download_keys(env: &Env, mut url: Uri, allows_insecure: bool) -> Result
     for _ in 0..=REDIRECTS_MAX {
         permitted_address(&url, allows_insecure).ok_or_else(|| format!("{url} has no TLS"))?;
         let mut connection = Connection::open(env, &url).await?;
-        let response = connection.send(Method::GET, &url, &[], Bytes::new()).await?;
-        let location = response.headers().get("location").and_then(|value| value.to_str().ok());
+        let response = connection
+            .send(Method::GET, &url, &[], Bytes::new())
+            .await?;
+        let location = response
+            .headers()
+            .get("location")
+            .and_then(|value| value.to_str().ok());
         url = match (response.status(), location) {
             (hyper::StatusCode::OK, _) => {
                 return web::read_body(response, usize::try_from(STORE_BYTES_MAX)?).await;

@@ -35,7 +35,11 @@ impl ResourcePool {
         amount: usize,
         max: usize,
     ) -> Option<PoolReservation> {
-        let mut reservation = PoolReservation { pool: self.clone(), owner, amount: 0 };
+        let mut reservation = PoolReservation {
+            pool: self.clone(),
+            owner,
+            amount: 0,
+        };
         reservation.resize(amount, max).then_some(reservation)
     }
 
@@ -51,7 +55,11 @@ impl ResourcePool {
         (usage.usage_of(owner) == 0 || usage.has_capacity_for(Some(owner), amount, max)).then(
             || {
                 usage.add(Some(owner), amount);
-                PoolReservation { pool: self.clone(), owner: Some(owner.clone()), amount }
+                PoolReservation {
+                    pool: self.clone(),
+                    owner: Some(owner.clone()),
+                    amount,
+                }
             },
         )
     }

@@ -21,8 +21,10 @@ pub(crate) struct RevokedKeys(pub(crate) ArcSwap<SubjectsByKeyId>);
 impl RevokedKeys {
     /// Reads the copy in the security directory, which has one id on each line.
     pub(crate) fn load(env: &Env, security_dir: &SecurityDir) -> RevokedKeys {
-        let bytes =
-            env.disk.read(&security_dir.revoked_keys_file(), STORE_BYTES_MAX).unwrap_or_default();
+        let bytes = env
+            .disk
+            .read(&security_dir.revoked_keys_file(), STORE_BYTES_MAX)
+            .unwrap_or_default();
         let text = String::from_utf8_lossy(&bytes);
         let keys = text.lines().map(|id| (id.to_owned(), String::new()));
         RevokedKeys(ArcSwap::new(Arc::new(keys.collect())))
@@ -35,7 +37,12 @@ impl RevokedKeys {
     /// Writes the revoked key ids to the security directory, for a start that has not read the metadata yet. Creates no file while there are none.
     pub(crate) fn save(&self, env: &Env, security_dir: &SecurityDir) -> Result<(), SetupError> {
         let path = security_dir.revoked_keys_file();
-        let text: String = self.0.load().keys().flat_map(|id| [id.as_str(), "\n"]).collect();
+        let text: String = self
+            .0
+            .load()
+            .keys()
+            .flat_map(|id| [id.as_str(), "\n"])
+            .collect();
         if text.is_empty() && !env.disk.exists(&path) {
             return Ok(());
         }

@@ -66,7 +66,10 @@ impl SecurityDir {
         if !env.disk.exists(path) {
             return Ok(());
         }
-        let removed = env.disk.remove_file(path).and_then(|()| env.disk.sync_dir(&self.0));
+        let removed = env
+            .disk
+            .remove_file(path)
+            .and_then(|()| env.disk.sync_dir(&self.0));
         removed.map_err(with_context(format!("cannot delete {}", path.display())))
     }
 
@@ -91,7 +94,11 @@ pub(crate) fn write_if_changed(
     content: &[u8],
     readable_by: ReadableBy,
 ) -> Result<(), SetupError> {
-    if env.disk.read(path, content.len() as u64).is_ok_and(|current| current == content) {
+    if env
+        .disk
+        .read(path, content.len() as u64)
+        .is_ok_and(|current| current == content)
+    {
         return Ok(());
     }
 

@@ -32,9 +32,10 @@ impl StoreContents {
                 "it is a JKS file; convert it with keytool -importkeystore -deststoretype pkcs12"
                     .to_owned(),
             ),
-            (_, der) if x509_parser::parse_x509_certificate(der).is_ok() => {
-                Ok(StoreContents { key: None, certificates: vec![der.to_vec().into()] })
-            }
+            (_, der) if x509_parser::parse_x509_certificate(der).is_ok() => Ok(StoreContents {
+                key: None,
+                certificates: vec![der.to_vec().into()],
+            }),
             // PKCS#12 begins with an ASN.1 sequence whose length is in the long or the indefinite form.
             (KeyStoreSource::File(_, password), der @ [0x30, 0x80..=0x84, ..]) => {
                 StoreContents::from_pkcs12(der, password)
@@ -84,9 +85,13 @@ impl StoreContents {
             KeyStoreEntry::Certificate(certificate) => Some(certificate),
             KeyStoreEntry::PrivateKeyChain(_) | KeyStoreEntry::Secret(_) => None,
         });
-        let all = key_chain.iter().flat_map(|chain| chain.certs()).chain(trusted);
-        let mut certificates: Vec<CertificateDer<'_>> =
-            all.map(|certificate| certificate.as_der().to_vec().into()).collect();
+        let all = key_chain
+            .iter()
+            .flat_map(|chain| chain.certs())
+            .chain(trusted);
+        let mut certificates: Vec<CertificateDer<'_>> = all
+            .map(|certificate| certificate.as_der().to_vec().into())
+            .collect();
         certificates.dedup();
         let key = key_chain.map(|chain| PrivateKeyDer::Pkcs8(chain.key().as_der().to_vec().into()));
         Ok(StoreContents { key, certificates })
@@ -112,7 +117,9 @@ pub(crate) fn read(env: &Env, store: &KeyStoreSource) -> Result<Secret, SetupErr
         KeyStoreSource::File(path, _) if env.disk.exists(&path.join("tls.crt")) => {
             let key = read_file(env, &path.join("tls.key"))?;
             let certificates = read_file(env, &path.join("tls.crt"))?;
-            Ok(Secret::new([key.expose(), b"\n", certificates.expose()].concat()))
+            Ok(Secret::new(
+                [key.expose(), b"\n", certificates.expose()].concat(),
+            ))
         }
         KeyStoreSource::File(path, _) => read_file(env, path),
     }
@@ -120,7 +127,9 @@ pub(crate) fn read(env: &Env, store: &KeyStoreSource) -> Result<Secret, SetupErr
 
 fn read_file(env: &Env, path: &Path) -> Result<Secret, SetupError> {
     let bytes = env.disk.read(path, STORE_BYTES_MAX);
-    bytes.map(Secret::new).map_err(with_context(format!("cannot read {}", path.display())))
+    bytes
+        .map(Secret::new)
+        .map_err(with_context(format!("cannot read {}", path.display())))
 }
 
 /// The store's name for messages.

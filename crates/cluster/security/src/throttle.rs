@@ -37,7 +37,8 @@ impl ClientQuota {
     /// How long the client would have to wait under the present quota.
     #[must_use]
     pub fn throttle_time(&self) -> Duration {
-        self.guard.charge(&self.caller, &self.client_id, self.kind, 0.0)
+        self.guard
+            .charge(&self.caller, &self.client_id, self.kind, 0.0)
     }
 }
 
@@ -65,7 +66,11 @@ impl ClientThrottle {
 
     /// `Ready` once the throttle time is over, and ever after. Looks at the quota after each step, and shortens the wait if the quota has been raised.
     pub fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        let ThrottleState { quota, timer, remaining } = &mut *self.0;
+        let ThrottleState {
+            quota,
+            timer,
+            remaining,
+        } = &mut *self.0;
         loop {
             ready!(timer.poll(context));
             if !remaining.is_zero() {

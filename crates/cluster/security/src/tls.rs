@@ -74,10 +74,16 @@ impl TlsMaterial {
         let mut provider = provider();
         provider.cipher_suites.retain(|suite| {
             // rustls spells the suites of TLS 1.3 `TLS13_…`, and the settings use the standard `TLS_…`.
-            is_enabled(&settings.suites, &format!("{:?}", suite.suite()).replace("TLS13", "TLS"))
+            is_enabled(
+                &settings.suites,
+                &format!("{:?}", suite.suite()).replace("TLS13", "TLS"),
+            )
         });
 
-        let versions = [("TLSv1.3", &rustls::version::TLS13), ("TLSv1.2", &rustls::version::TLS12)];
+        let versions = [
+            ("TLSv1.3", &rustls::version::TLS13),
+            ("TLSv1.2", &rustls::version::TLS12),
+        ];
         let mut material = TlsMaterial {
             provider: Arc::new(provider),
             clock: Arc::new(WallClock(env.clock.clone())),
@@ -98,11 +104,20 @@ impl TlsMaterial {
                 StoreContents::load(env, keys, &settings.key_password)?;
             let name = store::name(keys);
             let key = key.ok_or_else(|| {
-                SetupError(format!("{name} has no private key; put it beside the certificates"))
+                SetupError(format!(
+                    "{name} has no private key; put it beside the certificates"
+                ))
             })?;
-            material.chain =
-                certificates.iter().map(|der| Certificate::parse(der)).collect::<Result<_, _>>()?;
-            if material.provider.key_provider.load_private_key(key.clone_key()).is_err() {
+            material.chain = certificates
+                .iter()
+                .map(|der| Certificate::parse(der))
+                .collect::<Result<_, _>>()?;
+            if material
+                .provider
+                .key_provider
+                .load_private_key(key.clone_key())
+                .is_err()
+            {
                 return Err(SetupError(format!(
                     "Walser cannot use the key in {name}; it takes RSA with 2,048 to 4,096 bits, ECDSA with P-256 or P-384, and Ed25519"
                 )));
@@ -128,7 +143,13 @@ impl TlsMaterial {
         settings: &TlsSettings,
         other: &TlsMaterial,
     ) -> Result<TlsMaterial, SetupError> {
-        let material = TlsMaterial::load(env, &TlsSettings { keystore: None, ..settings.clone() })?;
+        let material = TlsMaterial::load(
+            env,
+            &TlsSettings {
+                keystore: None,
+                ..settings.clone()
+            },
+        )?;
         Ok(TlsMaterial {
             certified_key: other.certified_key.clone(),
             chain: other.chain.clone(),
@@ -170,17 +191,24 @@ impl TlsMaterial {
 
     /// Describes the certificates of the truststore, except malformed ones.
     pub(crate) fn trusted_certificates(&self) -> Vec<Certificate> {
-        self.trusted.iter().filter_map(|der| Certificate::parse(der).ok()).collect()
+        self.trusted
+            .iter()
+            .filter_map(|der| Certificate::parse(der).ok())
+            .collect()
     }
 
     /// The time at which a handshake checks certificates now.
     pub(crate) fn now(&self) -> UnixTime {
-        self.clock.current_time().unwrap_or(UnixTime::since_unix_epoch(Duration::ZERO))
+        self.clock
+            .current_time()
+            .unwrap_or(UnixTime::since_unix_epoch(Duration::ZERO))
     }
 
     /// Whether a peer's certificate comes from one of the trusted CAs, or is itself in the truststore. It is checked as of its handshake, so that mere expiry closes no connection.
     pub(crate) fn trusts(&self, peer: &Peer) -> bool {
-        let Some((leaf, issuers)) = peer.chain.split_first() else { return false };
+        let Some((leaf, issuers)) = peer.chain.split_first() else {
+            return false;
+        };
         let roots = self.truststore_roots();
         let verifier: Arc<dyn ClientCertVerifier> = match peer.role {
             PeerRole::Node => {
@@ -197,12 +225,16 @@ impl TlsMaterial {
             }
         };
         self.trusted.contains(leaf)
-            || verifier.verify_client_cert(leaf, issuers, peer.verified_at).is_ok()
+            || verifier
+                .verify_client_cert(leaf, issuers, peer.verified_at)
+                .is_ok()
     }
 
     /// The authorities in the truststore. Unlike a client, a server never trusts those of the operating system.
     fn truststore_roots(&self) -> Arc<RootCertStore> {
-        self.roots.clone().unwrap_or_else(|| Arc::new(RootCertStore::empty()))
+        self.roots
+            .clone()
+            .unwrap_or_else(|| Arc::new(RootCertStore::empty()))
     }
 
     /// Builds a server's configuration that checks client certificates with `verifier`, and never resumes a session.
@@ -230,7 +262,10 @@ impl TlsMaterial {
         &self,
         alpn: Option<&[u8]>,
     ) -> Result<Arc<ClientConfig>, SetupError> {
-        let roots = self.roots.clone().unwrap_or_else(|| Arc::new(system_roots()));
+        let roots = self
+            .roots
+            .clone()
+            .unwrap_or_else(|| Arc::new(system_roots()));
         self.client_config_with_trust(Trust::Roots(roots), alpn)
     }
 
@@ -271,7 +306,9 @@ struct WallClock(Arc<dyn env::Clock>);
 
 impl TimeProvider for WallClock {
     fn current_time(&self) -> Option<UnixTime> {
-        Some(UnixTime::since_unix_epoch(Duration::from_millis(self.0.wall_ms().try_into().ok()?)))
+        Some(UnixTime::since_unix_epoch(Duration::from_millis(
+            self.0.wall_ms().try_into().ok()?,
+        )))
     }
 }
 
@@ -288,7 +325,10 @@ impl Handshake for Dialer {
 
 /// A copy of `env` whose outgoing connections begin with this handshake.
 pub(crate) fn env_with_handshake(env: &Env, handshake: impl Handshake + 'static) -> Env {
-    Env { net: Net::Layered(Arc::new(env.net.clone()), Arc::new(handshake)), ..env.clone() }
+    Env {
+        net: Net::Layered(Arc::new(env.net.clone()), Arc::new(handshake)),
+        ..env.clone()
+    }
 }
 
 /// Puts TLS on connections that have begun in the clear.
@@ -298,7 +338,9 @@ pub struct Connector(Arc<ClientConfig>);
 impl Connector {
     /// Reads the files of the settings.
     pub fn new(env: &Env, settings: &TlsSettings) -> Result<Connector, SetupError> {
-        Ok(Connector(TlsMaterial::load(env, settings)?.client_config(None)?))
+        Ok(Connector(
+            TlsMaterial::load(env, settings)?.client_config(None)?,
+        ))
     }
 
     /// Shakes hands with the server that has this name or address.
@@ -309,13 +351,22 @@ impl Connector {
 
 /// A copy of `env` that uses TLS on all outgoing connections.
 pub fn dial_with_tls(env: &Env, settings: &TlsSettings) -> Result<Env, SetupError> {
-    Ok(env_with_handshake(env, Dialer(TlsMaterial::load(env, settings)?.client_config(None)?)))
+    Ok(env_with_handshake(
+        env,
+        Dialer(TlsMaterial::load(env, settings)?.client_config(None)?),
+    ))
 }
 
 /// A copy of `env` that dials with TLS. It trusts the authorities in this file, or else those of the operating system.
 pub fn dial_trusting(env: &Env, authorities: Option<&Path>) -> Result<Env, SetupError> {
     let trust = authorities.map(|path| KeyStoreSource::File(path.to_owned(), Secret::default()));
-    dial_with_tls(env, &TlsSettings { truststore: trust, ..TlsSettings::default() })
+    dial_with_tls(
+        env,
+        &TlsSettings {
+            truststore: trust,
+            ..TlsSettings::default()
+        },
+    )
 }
 
 /// A copy of `env` that presents its certificate as a node's. A node that waits for its cluster answers only such peers.
@@ -328,8 +379,13 @@ pub fn dial_as_node(env: &Env, settings: &TlsSettings) -> Result<Env, SetupError
 
 /// A copy of `env` for joining a cluster. Its outgoing TLS connections trust only the CA with this fingerprint, and check no host name.
 pub(crate) fn dial_to_join(env: &Env, fingerprint: &[u8]) -> Result<Env, SetupError> {
-    let material =
-        TlsMaterial::load(env, &TlsSettings { ignores_host: true, ..TlsSettings::default() })?;
+    let material = TlsMaterial::load(
+        env,
+        &TlsSettings {
+            ignores_host: true,
+            ..TlsSettings::default()
+        },
+    )?;
     Ok(env_with_handshake(
         env,
         Dialer(
@@ -342,7 +398,9 @@ pub(crate) fn dial_to_join(env: &Env, fingerprint: &[u8]) -> Result<Env, SetupEr
 /// Connects to the first address of a host that accepts.
 #[env::boxed]
 pub async fn connect(env: &Env, host_and_port: &str) -> io::Result<Stream> {
-    env.net.run_handshake(connect_plain(env, host_and_port).await?, host_and_port).await
+    env.net
+        .run_handshake(connect_plain(env, host_and_port).await?, host_and_port)
+        .await
 }
 
 /// Connects to the first address of a host that accepts, without the TLS handshake that `env` may have.

@@ -33,7 +33,11 @@ pub fn address(url: &Uri) -> Option<String> {
         "http" => 80,
         _ => return None,
     };
-    Some(format!("{}:{}", url.host()?, url.port_u16().unwrap_or(usual_port)))
+    Some(format!(
+        "{}:{}",
+        url.host()?,
+        url.port_u16().unwrap_or(usual_port)
+    ))
 }
 
 /// A connection to one server. Dropping it closes it.
@@ -58,7 +62,11 @@ impl Connection {
         let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
         let mut connection_task = JoinSet::new();
         connection_task.spawn(connection);
-        Ok(Connection { sender, socket, _connection_task: connection_task })
+        Ok(Connection {
+            sender,
+            socket,
+            _connection_task: connection_task,
+        })
     }
 
     /// The TCP connection below it, which counts its traffic.
@@ -89,7 +97,10 @@ impl Connection {
         let mut request = Request::builder()
             .method(method)
             .uri(target)
-            .header("host", url.authority().map_or("", |authority| authority.as_str()))
+            .header(
+                "host",
+                url.authority().map_or("", |authority| authority.as_str()),
+            )
             .header("user-agent", "walser");
         for (name, value) in headers {
             request = request.header(*name, *value);

@@ -51,7 +51,11 @@ pub trait AdminRequest: Serialize + DeserializeOwned + Send + 'static {
 /// This is [`AdminRequest::encode`] for a caller that cannot name the type of the request.
 pub fn encode(name: &str, request: &impl Serialize) -> Vec<u8> {
     let request_by_name = BTreeMap::from([(name, request)]);
-    [ADMIN_REQUEST_PREFIX, &serde_json::to_vec(&request_by_name).unwrap_or_default()].concat()
+    [
+        ADMIN_REQUEST_PREFIX,
+        &serde_json::to_vec(&request_by_name).unwrap_or_default(),
+    ]
+    .concat()
 }
 
 /// Encodes the result of a request as JSON for the command line.
@@ -79,9 +83,14 @@ impl Gateway {
     /// Registers the handler for requests of type `A`.
     pub fn register_admin_handler<A: AdminRequest>(&self) {
         let handler: Handler = |arguments_json, agent| {
-            Ok(serde_json::from_str::<A>(arguments_json)?.handle(agent).boxed())
+            Ok(serde_json::from_str::<A>(arguments_json)?
+                .handle(agent)
+                .boxed())
         };
-        self.extension_or_init(Handlers::default).by_name.write().insert(A::NAME, handler);
+        self.extension_or_init(Handlers::default)
+            .by_name
+            .write()
+            .insert(A::NAME, handler);
     }
 
     /// Registers the built-in admin handlers, and starts to serve the requests of other nodes and of the command line.
@@ -106,11 +115,13 @@ impl Gateway {
         self.register_dead_letter_queue_lookup();
         let dispatcher = self.broker.admin_dispatcher();
         dispatcher.set_handler(move |caller, request| {
-            Some(dispatch_request(gateway.upgrade()?, caller, request).unwrap_or_else(|error| {
-                let error = Kind::Unsupported
-                    .error(format_args!("The node does not know this request: {error}"));
-                std::future::ready(encode_response::<()>(&Err(error))).boxed()
-            }))
+            Some(
+                dispatch_request(gateway.upgrade()?, caller, request).unwrap_or_else(|error| {
+                    let error = Kind::Unsupported
+                        .error(format_args!("The node does not know this request: {error}"));
+                    std::future::ready(encode_response::<()>(&Err(error))).boxed()
+                }),
+            )
         });
     }
 }
@@ -129,7 +140,10 @@ fn dispatch_request(
     let unknown_request_error =
         || serde::de::Error::custom("it is older, or built without that protocol");
     let (handler, arguments_json) = matching_handler.ok_or_else(unknown_request_error)?;
-    handler(arguments_json, Agent::new(gateway, caller, CLIENT_ID.into()))
+    handler(
+        arguments_json,
+        Agent::new(gateway, caller, CLIENT_ID.into()),
+    )
 }
 
 impl AdminRequest for finding::FindRequest {

@@ -32,7 +32,11 @@ impl Agent {
             activity::record_user(user);
         }
         activity::record_client_id(&client_id);
-        Agent { gateway, caller, client_id }
+        Agent {
+            gateway,
+            caller,
+            client_id,
+        }
     }
 
     /// The gateway.
@@ -56,7 +60,11 @@ impl Agent {
     /// The caller, or `None` if the broker requires no authentication.
     #[must_use]
     pub fn authenticated_caller(&self) -> Option<&Caller> {
-        if self.gateway.guard().is_auth_disabled() { None } else { Some(&self.caller) }
+        if self.gateway.guard().is_auth_disabled() {
+            None
+        } else {
+            Some(&self.caller)
+        }
     }
 
     /// Creates the backpressure state for the caller's writes.
@@ -74,7 +82,10 @@ impl Agent {
     /// Creates an empty memory reservation for messages of `topic` that are being delivered to the caller.
     #[must_use]
     pub fn new_delivery_reservation(&self, topic: &str) -> DeliveryReservation {
-        self.gateway.budget().deliveries().new_reservation_for(self.caller().principal(), topic)
+        self.gateway
+            .budget()
+            .deliveries()
+            .new_reservation_for(self.caller().principal(), topic)
     }
 
     /// Fails unless the ACLs allow the caller `action` on `resource`. A denial goes to the audit log.
@@ -83,7 +94,10 @@ impl Agent {
     pub fn require(&self, action: Action, resource: Resource<'_>) -> Result<()> {
         let user = self.caller.principal();
         let permission = action.name();
-        let is_allowed = self.gateway.guard().authorize(&self.caller, action, resource);
+        let is_allowed = self
+            .gateway
+            .guard()
+            .authorize(&self.caller, action, resource);
         Kind::Denied.ensure(
             is_allowed,
             format_args!("{user} lacks the permission '{permission}' on {resource}."),
@@ -100,7 +114,11 @@ impl Agent {
     /// Fails if an ACL denies the caller an action on a topic that the broker uses on the caller's behalf.
     /// Such an action needs no ACL that allows it.
     pub fn require_not_denied(&self, action: Action, topic: &str) -> Result<()> {
-        match self.gateway.guard().denying_acl(self.caller.principal_and_address(), action, topic) {
+        match self
+            .gateway
+            .guard()
+            .denying_acl(self.caller.principal_and_address(), action, topic)
+        {
             Some(_) => self.require(action, Resource::topic(topic)),
             None => Ok(()),
         }
@@ -128,7 +146,12 @@ impl Agent {
     /// The dead-letter topic of a group: the configured one, or else the broker's default name for it.
     fn dead_letter_topic_of(&self, group: &str) -> Arc<str> {
         let group = broker::groups::queue::keyed::group_of(group);
-        let configured = self.gateway.group_settings(group).leases.dead_letter_topic.clone();
+        let configured = self
+            .gateway
+            .group_settings(group)
+            .leases
+            .dead_letter_topic
+            .clone();
         configured.unwrap_or_else(|| self.gateway.config().dead_letter_topic_of(group).into())
     }
 
@@ -172,9 +195,15 @@ impl Agent {
     /// Fails with `reason`, unless the caller is a super user or the cluster requires no authentication.
     pub fn require_super_user(&self, reason: &str) -> Result<()> {
         let config = self.gateway.config();
-        let is_super_user =
-            config.security.super_users.iter().any(|user| user == self.caller.principal());
-        Kind::Denied.ensure(is_super_user || self.gateway.guard().is_auth_disabled(), reason)
+        let is_super_user = config
+            .security
+            .super_users
+            .iter()
+            .any(|user| user == self.caller.principal());
+        Kind::Denied.ensure(
+            is_super_user || self.gateway.guard().is_auth_disabled(),
+            reason,
+        )
     }
 
     /// Fails at once if this node cannot serve clients, because their requests would otherwise time out.
@@ -188,7 +217,9 @@ impl Agent {
     /// Counts `amount` against the caller's quota. Returns the throttle time, which is zero if the quota is not exceeded.
     #[expect(clippy::must_use_candidate, reason = "a later call may take the pause")]
     pub fn charge_quota(&self, kind: QuotaKind, amount: usize) -> Duration {
-        self.gateway.guard().charge(&self.caller, &self.client_id, kind, amount as f64)
+        self.gateway
+            .guard()
+            .charge(&self.caller, &self.client_id, kind, amount as f64)
     }
 
     /// Counts `amount` against the caller's quota. If the quota is exceeded, returns a future that waits for the throttle time.
@@ -228,8 +259,10 @@ impl Agent {
         // Charging nothing reads the present throttle time.
         let throttle_time = self.charge_quota(kind, 0);
         if !throttle_time.is_zero() {
-            Kind::Busy
-                .ensure(throttle_time < timeout / 2, "the quota of this client is used up")?;
+            Kind::Busy.ensure(
+                throttle_time < timeout / 2,
+                "the quota of this client is used up",
+            )?;
             env::clock::sleep(throttle_time).await;
         }
         Ok(timeout - throttle_time)
@@ -241,7 +274,11 @@ impl Agent {
         O: AdminOperation<Error: Into<Error>>,
     {
         let (caller, client_id) = (self.caller.clone(), self.client_id.clone());
-        let requester = Requester { caller, client_id, throttling: QuotaEnforcement::Pause };
+        let requester = Requester {
+            caller,
+            client_id,
+            throttling: QuotaEnforcement::Pause,
+        };
         let outcome = self
             .gateway
             .broker
@@ -251,23 +288,31 @@ impl Agent {
             .pop();
         // The operation has charged the quota itself, so this only waits.
         self.charge_quota_and_wait(QuotaKind::Mutations, 0).await;
-        outcome.ok_or_else(incomplete_response)?.map_err(|error| match error {
-            AdminError::Denied { message, .. } => Kind::Denied.error(message),
-            AdminError::Throttled => Kind::Busy.error(error),
-            AdminError::Rejected(rejection) => rejection.into(),
-        })
+        outcome
+            .ok_or_else(incomplete_response)?
+            .map_err(|error| match error {
+                AdminError::Denied { message, .. } => Kind::Denied.error(message),
+                AdminError::Throttled => Kind::Busy.error(error),
+                AdminError::Rejected(rejection) => rejection.into(),
+            })
     }
 
     /// Writes a change and its result to the audit log, and returns `outcome` unchanged.
     pub fn audit<T>(&self, change: &str, subject: &str, outcome: Result<T>) -> Result<T> {
-        let result = outcome.as_ref().map_or_else(|error| error.message.as_str(), |_| "ok");
-        self.gateway.guard().audit_change(&self.caller, change, subject, result);
+        let result = outcome
+            .as_ref()
+            .map_or_else(|error| error.message.as_str(), |_| "ok");
+        self.gateway
+            .guard()
+            .audit_change(&self.caller, change, subject, result);
         outcome
     }
 }
 
 /// Fails if `name` is an internal topic of the broker.
 pub fn reject_internal_topic(name: &str) -> Result<()> {
-    Kind::Invalid
-        .ensure(!is_internal(name), format_args!("The topic '{name}' belongs to the broker."))
+    Kind::Invalid.ensure(
+        !is_internal(name),
+        format_args!("The topic '{name}' belongs to the broker."),
+    )
 }

@@ -54,7 +54,9 @@ pub fn resolve_connection_settings(
         })?,
         None if overrides.user.is_some() => SecurityProtocol::SaslTls,
         None if overrides.ca.is_some() || overrides.cert.is_some() => SecurityProtocol::Tls,
-        None => file.require_plaintext().map(|()| SecurityProtocol::Plaintext)?,
+        None => file
+            .require_plaintext()
+            .map(|()| SecurityProtocol::Plaintext)?,
     };
     let login = protocol
         .has_sasl()
@@ -73,7 +75,10 @@ pub fn resolve_connection_settings(
         keystore: file_store(overrides.cert).or(tls.keystore),
         ..tls
     };
-    Ok((dial_with_tls(env, &tls).map_err(ClientSettingsError::Tls)?, login))
+    Ok((
+        dial_with_tls(env, &tls).map_err(ClientSettingsError::Tls)?,
+        login,
+    ))
 }
 
 /// Builds the SASL credentials. A `user` from the command line overrides the user and password in `file`.
@@ -101,7 +106,10 @@ fn sasl_credentials(
     let has_user_override = user.is_some();
     let (user, password) = match user {
         Some(user) => (user.to_owned(), password),
-        None => (file.user().unwrap_or_default(), file.password().or(password)),
+        None => (
+            file.user().unwrap_or_default(),
+            file.password().or(password),
+        ),
     };
     // A user named on the command line sends its own token, and not one from the file's OAuth client.
     if mechanism == Mechanism::OauthBearer && !has_user_override {
@@ -109,7 +117,9 @@ fn sasl_credentials(
     }
 
     let password = password.ok_or_else(|| ClientSettingsError::NoPassword(user.clone()))?;
-    let is_delegation_token = file.jaas_option("tokenauth").is_some_and(|value| value == "true");
+    let is_delegation_token = file
+        .jaas_option("tokenauth")
+        .is_some_and(|value| value == "true");
     Ok(Login {
         mechanism,
         user,

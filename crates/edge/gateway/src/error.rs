@@ -129,12 +129,19 @@ pub struct Error {
 impl Kind {
     /// Creates an error of this kind.
     pub fn error(self, message: impl Display) -> Error {
-        Error { kind: self, message: message.to_string() }
+        Error {
+            kind: self,
+            message: message.to_string(),
+        }
     }
 
     /// Fails with an error of this kind if `condition` is false.
     pub fn ensure(self, condition: bool, message: impl Display) -> Result<()> {
-        if condition { Ok(()) } else { Err(self.error(message)) }
+        if condition {
+            Ok(())
+        } else {
+            Err(self.error(message))
+        }
     }
 
     /// Maps a Kafka error code to a kind.
@@ -201,7 +208,9 @@ impl From<ClientError> for Error {
             }
             ClientError::RecordTooLarge { .. } => Kind::TooLarge,
             ClientError::Encode { .. } => Kind::Invalid,
-            other => other.code().map_or(Kind::Unavailable, Kind::from_kafka_code),
+            other => other
+                .code()
+                .map_or(Kind::Unavailable, Kind::from_kafka_code),
         };
         kind.error(error)
     }

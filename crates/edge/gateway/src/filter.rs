@@ -88,12 +88,20 @@ impl Filter {
             return parse::sql(expression, Dialect::RocketMq);
         }
 
-        let tags = expression.split("||").map(str::trim).filter(|tag| !tag.is_empty());
+        let tags = expression
+            .split("||")
+            .map(str::trim)
+            .filter(|tag| !tag.is_empty());
         // A filter that can never match would skip every message permanently.
         let can_match = tags.clone().next().is_some() && !tags.clone().any(|tag| tag.contains('|'));
         Kind::BadFilter.ensure(can_match, "a tag filter is *, or tags with || between them")?;
-        let tags = tags.map(|tag| Filter::Constant(Value::Text(tag.to_owned().into()))).collect();
+        let tags = tags
+            .map(|tag| Filter::Constant(Value::Text(tag.to_owned().into())))
+            .collect();
         // A list of tags is the same as the condition `TAGS IN (…)`.
-        Ok(Filter::In(Box::new(Filter::Property("TAGS".to_owned())), tags))
+        Ok(Filter::In(
+            Box::new(Filter::Property("TAGS".to_owned())),
+            tags,
+        ))
     }
 }

@@ -97,7 +97,11 @@ impl SearchQuery {
     /// A search for up to `count` records with any timestamp.
     #[must_use]
     pub fn for_all_time(term: SearchTerm, count: usize) -> SearchQuery {
-        SearchQuery { term, times: i64::MIN..=i64::MAX, count }
+        SearchQuery {
+            term,
+            times: i64::MIN..=i64::MAX,
+            count,
+        }
     }
 }
 
@@ -115,11 +119,17 @@ impl SearchTerm {
     ///
     /// Such an id ends with the record's timestamp, partition and offset in hexadecimal.
     pub(crate) fn encoded_offset(&self, topic: &str, partition: i32) -> Option<i64> {
-        let (SearchTerm::Id(id) | SearchTerm::Any(id)) = self else { return None };
+        let (SearchTerm::Id(id) | SearchTerm::Any(id)) = self else {
+            return None;
+        };
         let id = without_checksum(id);
         let (prefix, offset_digits) = id.split_at_checked(id.len().checked_sub(OFFSET_DIGITS)?)?;
-        let offset = i64::from_str_radix(offset_digits, 16).ok().filter(|offset| *offset >= 0)?;
-        let timestamp = prefix.strip_suffix(&format!("{partition:04X}"))?.get(TIMESTAMP_START..)?;
+        let offset = i64::from_str_radix(offset_digits, 16)
+            .ok()
+            .filter(|offset| *offset >= 0)?;
+        let timestamp = prefix
+            .strip_suffix(&format!("{partition:04X}"))?
+            .get(TIMESTAMP_START..)?;
         let timestamp = u64::from_str_radix(timestamp, 16).ok()?.cast_signed();
         (derived_id(topic, partition, offset, timestamp) == id).then_some(offset)
     }
@@ -148,7 +158,9 @@ impl SearchTerm {
                 let id = without_checksum(id);
                 let original_ids = header_values(ORIGINAL_ID_HEADER)
                     .filter_map(|value| str::from_utf8(value).ok());
-                original_ids.map(without_checksum).any(|original_id| original_id == id)
+                original_ids
+                    .map(without_checksum)
+                    .any(|original_id| original_id == id)
                     || derive_id().is_some_and(|derive_id| derive_id == id)
             }
         };
@@ -185,8 +197,12 @@ mod tests {
             assert_eq!(term.encoded_offset("t", partition + 1), None);
             assert_eq!(term.encoded_offset("u", partition), None);
         }
-        for id in ["", "7", "ääääääääääääääääää7", "000000000000000000000000-00000000001"]
-        {
+        for id in [
+            "",
+            "7",
+            "ääääääääääääääääää7",
+            "000000000000000000000000-00000000001",
+        ] {
             assert_eq!(SearchTerm::Id(id.to_owned()).encoded_offset("t", 0), None);
         }
     }

@@ -57,7 +57,12 @@ impl WriteFlow {
     /// Creates a flow that takes writes until the node's current epoch ends.
     pub(crate) fn new(router: Arc<Router>) -> WriteFlow {
         let epoch = router.link().epoch();
-        WriteFlow(Arc::new(Inner { router, epoch, blocked_appends: 0.into(), parent: None }))
+        WriteFlow(Arc::new(Inner {
+            router,
+            epoch,
+            blocked_appends: 0.into(),
+            parent: None,
+        }))
     }
 
     /// Creates a tracker for a part of this client's writes. While an append of the child waits for disk space, this one counts as blocked too.
@@ -172,8 +177,12 @@ impl WriteFlow {
             return true;
         }
 
-        let Some(topic) = image.topic(topic_name) else { return false };
-        let Some(partition) = topic.partition(partition_index) else { return false };
+        let Some(topic) = image.topic(topic_name) else {
+            return false;
+        };
+        let Some(partition) = topic.partition(partition_index) else {
+            return false;
+        };
         let is_on_bad_disk = |node: NodeId| {
             let directory = image.directory_of(topic, partition_index, node);
             directory

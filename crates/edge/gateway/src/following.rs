@@ -44,7 +44,12 @@ impl InternalClient {
     /// [`InternalClient::offset_at`] for a partition with an id.
     #[env::boxed]
     pub async fn resolve_offset(&self, partition: PartitionId, position: Position) -> Result<i64> {
-        self.offset_at(&self.topic_partition_of(partition)?, position, CALL_TIME_MAX).await
+        self.offset_at(
+            &self.topic_partition_of(partition)?,
+            position,
+            CALL_TIME_MAX,
+        )
+        .await
     }
 
     /// Acquires a permit for a lagging subscriber that reads the log by itself, from offset `from`.
@@ -55,11 +60,19 @@ impl InternalClient {
         partition: PartitionId,
         from: i64,
     ) -> Option<SemaphorePermit<'_>> {
-        let is_in_remote_log = partition.in_image(&self.node().image()).is_some_and(|metadata| {
-            metadata.remote.as_ref().is_some_and(|remote_log| from < remote_log.end)
-        });
-        let permits =
-            if is_in_remote_log { &self.remote_read_permits } else { &self.local_read_permits };
+        let is_in_remote_log = partition
+            .in_image(&self.node().image())
+            .is_some_and(|metadata| {
+                metadata
+                    .remote
+                    .as_ref()
+                    .is_some_and(|remote_log| from < remote_log.end)
+            });
+        let permits = if is_in_remote_log {
+            &self.remote_read_permits
+        } else {
+            &self.local_read_permits
+        };
         permits.acquire().await.ok()
     }
 
@@ -73,7 +86,11 @@ impl InternalClient {
     ) -> Result<Response> {
         self.call_leader(
             partition,
-            &Read { partition, from, wait: max_wait },
+            &Read {
+                partition,
+                from,
+                wait: max_wait,
+            },
             max_wait + NODE_TIMEOUT,
         )
         .await
@@ -82,7 +99,9 @@ impl InternalClient {
     /// The partition's current leader epoch, which goes with any offset that is looked up now.
     #[must_use]
     pub fn leader_epoch(&self, partition: PartitionId) -> i32 {
-        partition.in_image(&self.node().image()).map_or(0, |metadata| metadata.leader_epoch.0)
+        partition
+            .in_image(&self.node().image())
+            .map_or(0, |metadata| metadata.leader_epoch.0)
     }
 
     /// The newest leader epoch in which the offsets of `last_seen_epoch` are still valid.
@@ -93,7 +112,9 @@ impl InternalClient {
         let current_epoch = self.leader_epoch(partition);
         let (topic, partition_index) = (partition.topic_id(), partition.number);
         let may_be_truncated = current_epoch > last_seen_epoch
-            && self.replicas.may_be_truncated(topic, partition_index, LeaderEpoch(last_seen_epoch));
+            && self
+                .replicas
+                .may_be_truncated(topic, partition_index, LeaderEpoch(last_seen_epoch));
         (!may_be_truncated).then_some(current_epoch.max(last_seen_epoch))
     }
 
@@ -106,11 +127,18 @@ impl InternalClient {
     ) -> Result<EpochBoundary> {
         let (topic, epoch) = (partition.topic_id(), LeaderEpoch(last_seen_epoch));
         // Validating the largest offset of an epoch moves it back to the epoch's end.
-        let end_of_epoch =
-            LogPosition { topic, partition: partition.number, epoch, offset: Offset::MAX };
+        let end_of_epoch = LogPosition {
+            topic,
+            partition: partition.number,
+            epoch,
+            offset: Offset::MAX,
+        };
         let LogPosition { offset, epoch, .. } =
             retry_while_unavailable(|| self.validate_position(end_of_epoch)).await?;
-        Ok(EpochBoundary { end_offset: offset.0, epoch: epoch.0 })
+        Ok(EpochBoundary {
+            end_offset: offset.0,
+            epoch: epoch.0,
+        })
     }
 
     /// Checks a consumer's position for log truncation, and returns the position at which to resume.
@@ -121,12 +149,14 @@ impl InternalClient {
             Some(PositionValidation::TopicDeleted) => {
                 Err(Kind::NoTopic.error("The topic was deleted."))
             }
-            outcome => outcome.and_then(PositionValidation::position).ok_or_else(|| {
-                unavailable(format_args!(
-                    "The leader of partition {} is not ready.",
-                    position.partition
-                ))
-            }),
+            outcome => outcome
+                .and_then(PositionValidation::position)
+                .ok_or_else(|| {
+                    unavailable(format_args!(
+                        "The leader of partition {} is not ready.",
+                        position.partition
+                    ))
+                }),
         }
     }
 
@@ -145,7 +175,8 @@ impl InternalClient {
         let deadlines = self.router.deadlines_after(max_wait + NODE_TIMEOUT);
         let require_not_truncated = || {
             Kind::Unavailable.ensure(
-                self.latest_valid_epoch(partition, last_seen_epoch).is_some(),
+                self.latest_valid_epoch(partition, last_seen_epoch)
+                    .is_some(),
                 "the log may be cut",
             )
         };
@@ -153,7 +184,11 @@ impl InternalClient {
             .router
             .call_leader_with_precondition(
                 &topic_partition,
-                &Read { partition, from, wait: max_wait },
+                &Read {
+                    partition,
+                    from,
+                    wait: max_wait,
+                },
                 deadlines,
                 self.router.link().epoch(),
                 require_not_truncated,

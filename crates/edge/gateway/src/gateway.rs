@@ -46,7 +46,9 @@ impl Gateway {
             monitor::NodeReport::collect_encoded(broker)
         });
 
-        let router = Arc::new(Router { local: request_handler });
+        let router = Arc::new(Router {
+            local: request_handler,
+        });
         let internal_client = Arc::new(InternalClient::new(router.clone(), broker.guard().clone()));
 
         let kafka_clients = Arc::new(KafkaClientPool::new(node.clone(), pipes));
@@ -85,19 +87,27 @@ impl Gateway {
 
     /// Stores a protocol's state, which [`Gateway::extension`] finds by its type. The state must not hold a reference to the gateway.
     pub fn attach_extension<T: Any + Send + Sync>(&self, extension: &Arc<T>) {
-        self.extensions.rcu(|attached| [&attached[..], &[extension.clone() as _]].concat());
+        self.extensions
+            .rcu(|attached| [&attached[..], &[extension.clone() as _]].concat());
     }
 
     /// The attached value of a type, if there is one.
     #[must_use]
     pub fn find_extension<T: Any + Send + Sync>(&self) -> Option<Arc<T>> {
-        self.extensions.load().iter().find(|extension| extension.is::<T>())?.clone().downcast().ok()
+        self.extensions
+            .load()
+            .iter()
+            .find(|extension| extension.is::<T>())?
+            .clone()
+            .downcast()
+            .ok()
     }
 
     /// The value of a type that a protocol has attached. Panics if the protocol is used before it is attached.
     #[must_use]
     pub fn extension<T: Any + Send + Sync>(&self) -> Arc<T> {
-        self.find_extension().expect("a protocol is attached before it is used")
+        self.find_extension()
+            .expect("a protocol is attached before it is used")
     }
 
     /// The attached value of a type. On first use, creates it with `create` and attaches it.
@@ -201,7 +211,10 @@ impl Gateway {
     /// The settings of a topic, once this node has applied it.
     #[must_use]
     pub fn topic_config(&self, id: TopicId) -> Option<Arc<broker::config::TopicConfig>> {
-        self.broker.topic(TopicRef::Id(id)).ok().map(|topic| topic.config())
+        self.broker
+            .topic(TopicRef::Id(id))
+            .ok()
+            .map(|topic| topic.config())
     }
 
     /// The number of group resets and deletions that this node has seen.
@@ -227,7 +240,8 @@ impl Gateway {
             return Ok(config);
         }
         Box::pin(self.broker.local_node().wait_until_applied()).await;
-        self.topic_config(id).ok_or_else(|| Kind::NoTopic.error("The topic was deleted."))
+        self.topic_config(id)
+            .ok_or_else(|| Kind::NoTopic.error("The topic was deleted."))
     }
 
     /// Looks a topic up by id in the current metadata. Fails if it was deleted.
@@ -244,8 +258,11 @@ impl Gateway {
     /// The reason why this node cannot serve clients, or `None` if it can.
     #[must_use]
     pub fn unavailable_reason(&self) -> Option<&'static str> {
-        let has_no_disk =
-            self.broker.log_dirs().dirs().all(|log_dir| log_dir.fatal_error().is_some());
+        let has_no_disk = self
+            .broker
+            .log_dirs()
+            .dirs()
+            .all(|log_dir| log_dir.fatal_error().is_some());
         let checks = [
             (
                 self.broker.local_node().quorum.is_cut_off_by_hung_disk(),
@@ -255,9 +272,15 @@ impl Gateway {
                 self.broker.local_node().is_cut_off_from_quorum(),
                 "The node cannot reach a majority of the cluster.",
             ),
-            (!self.image().is_alive(self.node_id()), "The cluster has not admitted the node."),
+            (
+                !self.image().is_alive(self.node_id()),
+                "The cluster has not admitted the node.",
+            ),
             (has_no_disk, "All log directories have failed."),
         ];
-        checks.into_iter().find(|(applies, _)| *applies).map(|(_, reason)| reason)
+        checks
+            .into_iter()
+            .find(|(applies, _)| *applies)
+            .map(|(_, reason)| reason)
     }
 }

@@ -55,7 +55,11 @@ impl IdempotencyKey {
             digest.expose().first_chunk().copied().unwrap_or_default(),
         );
         // The sequence is the request's checksum, cut to 30 bits. So a key that is reused with other content fails as out of sequence.
-        (id, ProducerEpoch(self.expansion_count), (self.request_checksum >> 2).cast_signed())
+        (
+            id,
+            ProducerEpoch(self.expansion_count),
+            (self.request_checksum >> 2).cast_signed(),
+        )
     }
 
     /// Writes the derived producer id, epoch and sequence number into the header of the request's `batch_index`th batch.

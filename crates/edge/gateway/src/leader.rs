@@ -43,7 +43,11 @@ impl Delivery {
     /// Converts a flag such as the `is_delayed` field of a request.
     #[must_use]
     pub fn from_delayed(is_delayed: bool) -> Delivery {
-        if is_delayed { Delivery::Delayed } else { Delivery::Immediate }
+        if is_delayed {
+            Delivery::Delayed
+        } else {
+            Delivery::Immediate
+        }
     }
 }
 
@@ -99,16 +103,25 @@ impl RequestHandler {
             self,
             async |handler: Arc<RequestHandler>, request: Read, context: link::Validity| {
                 let read = || handler.clone().read_committed(request.clone());
-                handler.response_pools.read(context.sender, Response::messages, read).await
+                handler
+                    .response_pools
+                    .read(context.sender, Response::messages, read)
+                    .await
             },
         );
-        link.serve(self, |handler, request, _| handler.append_unless_conflict(request));
+        link.serve(self, |handler, request, _| {
+            handler.append_unless_conflict(request)
+        });
         link.serve(self, async |handler: Arc<RequestHandler>, request, _| {
             handler.find_batches(&request)
         });
         link.serve(self, |handler, request, _| handler.await_records(request));
-        link.serve(self, |handler, request, _| handler.search_partition(request));
-        link.serve(self, |handler, request, _| handler.handle_transaction_step(request));
+        link.serve(self, |handler, request, _| {
+            handler.search_partition(request)
+        });
+        link.serve(self, |handler, request, _| {
+            handler.handle_transaction_step(request)
+        });
     }
 
     /// Handles a request of the node `sender`. Requests that return messages are limited by the memory pool for responses to that node.
@@ -142,16 +155,25 @@ impl RequestHandler {
         topic_partition: &TopicAndPartition,
     ) -> Result<Arc<Partition>> {
         let (topic, partition_index) = topic_partition;
-        Ok(self.replicas.topic(TopicRef::Name(topic))?.leader_partition(*partition_index)?)
+        Ok(self
+            .replicas
+            .topic(TopicRef::Name(topic))?
+            .leader_partition(*partition_index)?)
     }
 
     /// Dispatches a request to its handler. With an `owner`, a request that ends a half message or cancels a delayed one touches only that owner's message.
     fn dispatch(&self, owner: Option<String>, request: Request) -> BoxFuture<'_, Result<Response>> {
         match request {
-            Request::AsOwner { owner, task: inner_request } => {
-                self.dispatch(Some(owner), *inner_request)
-            }
-            Request::Store { topic_partition, topic, batch, is_delayed } => self
+            Request::AsOwner {
+                owner,
+                task: inner_request,
+            } => self.dispatch(Some(owner), *inner_request),
+            Request::Store {
+                topic_partition,
+                topic,
+                batch,
+                is_delayed,
+            } => self
                 .append(
                     topic_partition,
                     Some(topic),
@@ -160,19 +182,38 @@ impl RequestHandler {
                     AppendKind::Idempotent,
                 )
                 .boxed(),
-            Request::PrepareHalfMessage { topic_partition, batch, check_after_ms } => self
+            Request::PrepareHalfMessage {
+                topic_partition,
+                batch,
+                check_after_ms,
+            } => self
                 .prepare_half_message(topic_partition, batch, check_after_ms, Attempt::First)
                 .boxed(),
-            Request::RetryHalfMessage { topic_partition, batch, check_after_ms } => self
+            Request::RetryHalfMessage {
+                topic_partition,
+                batch,
+                check_after_ms,
+            } => self
                 .prepare_half_message(topic_partition, batch, check_after_ms, Attempt::Retry)
                 .boxed(),
-            Request::EndHalfMessage { topic_partition, offset, message_id, commits } => {
-                let decision =
-                    if commits { HalfOutcome::Committed } else { HalfOutcome::RolledBack };
+            Request::EndHalfMessage {
+                topic_partition,
+                offset,
+                message_id,
+                commits,
+            } => {
+                let decision = if commits {
+                    HalfOutcome::Committed
+                } else {
+                    HalfOutcome::RolledBack
+                };
                 self.end_half_message(
                     topic_partition,
                     offset,
-                    ExpectedMessage { id: message_id, owner },
+                    ExpectedMessage {
+                        id: message_id,
+                        owner,
+                    },
                     decision,
                 )
                 .boxed()
@@ -186,7 +227,10 @@ impl RequestHandler {
                 .recall_delayed_message(
                     topic_partition,
                     offset,
-                    ExpectedMessage { id: message_id, owner },
+                    ExpectedMessage {
+                        id: message_id,
+                        owner,
+                    },
                     deliver_at_ms,
                 )
                 .boxed(),
@@ -199,8 +243,11 @@ impl RequestHandler {
                 count,
                 filter,
             } => {
-                let last_attempt =
-                    if may_dead_letter { LastAttempt::Counts } else { LastAttempt::Repeats };
+                let last_attempt = if may_dead_letter {
+                    LastAttempt::Counts
+                } else {
+                    LastAttempt::Repeats
+                };
                 let until = self.now().saturating_add(lease_duration);
                 let lease = if is_sequential {
                     Lease::sequential(token, until)
@@ -215,28 +262,54 @@ impl RequestHandler {
                 self.wait_for_lite_topics(source).boxed()
             }
             Request::WaitForMessages { source } => self.wait_for_messages(source).boxed(),
-            Request::Seek { topic_partition, group, key, start } => {
-                self.seek_key(topic_partition, group, key, start).boxed()
-            }
+            Request::Seek {
+                topic_partition,
+                group,
+                key,
+                start,
+            } => self.seek_key(topic_partition, group, key, start).boxed(),
 
-            Request::Settle { topic_partition, group, offset, token, disposition } => {
-                self.settle_lease(topic_partition, group, offset, token, disposition).boxed()
-            }
-            Request::Pull { topic_partition, offset, count, filter, wait } => self
-                .pull(Pull { topic_partition, offset, count, bytes: usize::MAX, filter, wait })
+            Request::Settle {
+                topic_partition,
+                group,
+                offset,
+                token,
+                disposition,
+            } => self
+                .settle_lease(topic_partition, group, offset, token, disposition)
                 .boxed(),
-            Request::ResolveOffset { topic_partition, position } => {
-                self.resolve_offset(topic_partition, position).boxed()
-            }
+            Request::Pull {
+                topic_partition,
+                offset,
+                count,
+                filter,
+                wait,
+            } => self
+                .pull(Pull {
+                    topic_partition,
+                    offset,
+                    count,
+                    bytes: usize::MAX,
+                    filter,
+                    wait,
+                })
+                .boxed(),
+            Request::ResolveOffset {
+                topic_partition,
+                position,
+            } => self.resolve_offset(topic_partition, position).boxed(),
             Request::RegisterShareTopic { group, topic } => {
                 self.register_share_topic(group, topic).boxed()
             }
-            Request::CommitOffset { group, topic_partition, offset } => {
-                self.commit_offset(group, topic_partition, offset).boxed()
-            }
-            Request::FetchOffset { group, topic_partition } => {
-                self.fetch_offset(group, topic_partition).boxed()
-            }
+            Request::CommitOffset {
+                group,
+                topic_partition,
+                offset,
+            } => self.commit_offset(group, topic_partition, offset).boxed(),
+            Request::FetchOffset {
+                group,
+                topic_partition,
+            } => self.fetch_offset(group, topic_partition).boxed(),
         }
     }
 }

@@ -58,7 +58,9 @@ impl KafkaClientPool {
         let options = ClientOptions {
             connect_timeout: Duration::from_secs(3),
             request_timeout: NODE_TIMEOUT,
-            in_process_broker: node.address_of(node.id).map(|local_address| (local_address, pipes)),
+            in_process_broker: node
+                .address_of(node.id)
+                .map(|local_address| (local_address, pipes)),
             // Brokers without authentication exempt such client ids from quotas. The caller was charged already.
             ..ClientOptions::named("walser-broker-http")
         };
@@ -74,15 +76,24 @@ impl KafkaClientPool {
     #[env::boxed]
     pub async fn connect_to_cluster(&self) -> Result<Cluster> {
         let local_address = self.address(self.node.id)?;
-        Ok(Box::pin(Cluster::connect(&self.node.env, &local_address, self.options.clone())).await?)
+        Ok(Box::pin(Cluster::connect(
+            &self.node.env,
+            &local_address,
+            self.options.clone(),
+        ))
+        .await?)
     }
 
     /// Sends a Kafka request to a node over a pooled or new connection, and returns the connection to the pool after a response.
     pub async fn send_request<R: Request>(&self, node: NodeId, request: &R) -> Result<R::Response> {
-        let idle = self.idle_connections.lock().get_mut(&node).and_then(|idle| {
-            idle.retain(|connection| !connection.is_lost());
-            idle.pop()
-        });
+        let idle = self
+            .idle_connections
+            .lock()
+            .get_mut(&node)
+            .and_then(|idle| {
+                idle.retain(|connection| !connection.is_lost());
+                idle.pop()
+            });
         let connection = match idle {
             Some(connection) => connection,
             None => {
@@ -112,7 +123,9 @@ impl KafkaClientPool {
     }
 
     fn address(&self, node: NodeId) -> Result<String> {
-        self.node.address_of(node).ok_or_else(|| not_found("node", node))
+        self.node
+            .address_of(node)
+            .ok_or_else(|| not_found("node", node))
     }
 
     /// Looks a topic up by id in the current metadata. Fails if it was deleted.
@@ -127,11 +140,15 @@ impl KafkaClientPool {
     /// The node that leads a partition, according to this node's metadata.
     pub fn leader(&self, id: TopicId, partition: i32) -> Result<NodeId> {
         let topic = self.topic_by_id(id)?;
-        let leader =
-            topic.partition(partition).ok_or_else(|| not_found("partition", partition))?.leader;
+        let leader = topic
+            .partition(partition)
+            .ok_or_else(|| not_found("partition", partition))?
+            .leader;
         leader.ok_or_else(|| {
-            Kind::Unavailable
-                .error(format!("Partition {partition} of '{}' has no leader.", topic.name))
+            Kind::Unavailable.error(format!(
+                "Partition {partition} of '{}' has no leader.",
+                topic.name
+            ))
         })
     }
 
@@ -146,7 +163,12 @@ impl KafkaClientPool {
     ) -> Result<Offsets> {
         // For a real timestamp, first look up the end, which `min` selects. It is the result where no record is that late. In the other order, a record that arrives between the two look-ups would be skipped.
         let mut offsets = retry_while_unavailable(|| {
-            self.list_offsets_once(topic, partitions, timestamp.min(LATEST_TIMESTAMP), isolation)
+            self.list_offsets_once(
+                topic,
+                partitions,
+                timestamp.min(LATEST_TIMESTAMP),
+                isolation,
+            )
         })
         .await?;
         if timestamp > LATEST_TIMESTAMP {
@@ -154,7 +176,11 @@ impl KafkaClientPool {
                 self.list_offsets_once(topic, partitions, timestamp, isolation)
             })
             .await?;
-            offsets.extend(offsets_at_timestamp.into_iter().filter(|(_, offset)| *offset >= 0));
+            offsets.extend(
+                offsets_at_timestamp
+                    .into_iter()
+                    .filter(|(_, offset)| *offset >= 0),
+            );
         }
         Ok(offsets)
     }
@@ -169,8 +195,11 @@ impl KafkaClientPool {
     ) -> Result<Offsets> {
         let mut by_leader = BTreeMap::<_, Vec<_>>::new();
         for &partition_index in partitions {
-            let partition_request =
-                ListOffsetsPartition { partition_index, current_leader_epoch: -1, timestamp };
+            let partition_request = ListOffsetsPartition {
+                partition_index,
+                current_leader_epoch: -1,
+                timestamp,
+            };
             by_leader
                 .entry(self.leader(topic.id, partition_index)?)
                 .or_default()
@@ -182,7 +211,10 @@ impl KafkaClientPool {
             let request = ListOffsetsRequest {
                 replica_id: -1,
                 isolation_level: (isolation == Isolation::ReadCommitted).into(),
-                topics: vec![ListOffsetsTopic { name: (&*topic.name).into(), partitions }],
+                topics: vec![ListOffsetsTopic {
+                    name: (&*topic.name).into(),
+                    partitions,
+                }],
                 ..Default::default()
             };
             for result in self
@@ -197,7 +229,10 @@ impl KafkaClientPool {
             }
         }
 
-        if partitions.iter().all(|partition| offsets.contains_key(partition)) {
+        if partitions
+            .iter()
+            .all(|partition| offsets.contains_key(partition))
+        {
             Ok(offsets)
         } else {
             Err(incomplete_response())

@@ -81,7 +81,8 @@ struct SlotGuard<'a> {
 
 impl Drop for SlotGuard<'_> {
     fn drop(&mut self) {
-        self.writer.release_slot(&mut self.writer.state.lock(), self.slot.take());
+        self.writer
+            .release_slot(&mut self.writer.state.lock(), self.slot.take());
     }
 }
 
@@ -133,7 +134,10 @@ struct Callers<'a> {
 
 impl Producer {
     pub(crate) fn new(router: Arc<Router>) -> Producer {
-        Producer { router, writers: Mutex::default() }
+        Producer {
+            router,
+            writers: Mutex::default(),
+        }
     }
 
     /// Appends a batch exactly once, and waits for all in-sync replicas. An attempt in flight continues if the future is dropped.
@@ -168,7 +172,14 @@ impl Producer {
     ) -> impl Future<Output = Result<Response>> {
         let (topic, partition) = topic_partition;
         let (batch, is_delayed) = batch;
-        self.send_or_enqueue(topic, partition, batch, is_delayed, deadlines, Rejections::Definite)
+        self.send_or_enqueue(
+            topic,
+            partition,
+            batch,
+            is_delayed,
+            deadlines,
+            Rejections::Definite,
+        )
     }
 
     /// Appends a batch through the partition's writer, and waits for the outcome. `rejections` says whether a rejection has to guarantee that the batch is not stored.
@@ -191,7 +202,12 @@ impl Producer {
             && self.router.now() < deadlines.attempt_deadline
             && let Some(mut guard) = writer.take_slot_if_idle()
         {
-            let callers = Callers { deadlines, node_epoch, rejections, appends: &[] };
+            let callers = Callers {
+                deadlines,
+                node_epoch,
+                rejections,
+                appends: &[],
+            };
             return Box::pin(writer.send(&mut guard.slot, batch, is_delayed, callers)).await;
         }
 
@@ -268,7 +284,12 @@ impl PartitionWriter {
         state.busy_slots += 1;
         state.has_pending_sender = true;
         let slot = state.idle_slots.pop().flatten();
-        self.router.local.node.env.supervisor.spawn(self.clone().send_next_batch(slot));
+        self.router
+            .local
+            .node
+            .env
+            .supervisor
+            .spawn(self.clone().send_next_batch(slot));
     }
 
     /// Takes a producer slot (a producer id for one batch in flight), if no batch is in flight to the partition.
@@ -278,7 +299,10 @@ impl PartitionWriter {
             return None;
         }
         state.busy_slots = 1;
-        Some(SlotGuard { writer: self, slot: state.idle_slots.pop().flatten() })
+        Some(SlotGuard {
+            writer: self,
+            slot: state.idle_slots.pop().flatten(),
+        })
     }
 
     fn release_slot(self: &Arc<Self>, state: &mut State, slot: ProducerSlot) {
@@ -301,7 +325,10 @@ impl PartitionWriter {
             // One message or the merged size may have caused the rejection, so each message is sent again alone.
             Err(error) if appends.len() > 1 && is_content_rejection(&error) => {
                 for append in appends.into_iter().rev() {
-                    state.queue.push_front(PendingAppend { is_unmergeable: true, ..append });
+                    state.queue.push_front(PendingAppend {
+                        is_unmergeable: true,
+                        ..append
+                    });
                 }
             }
             outcome => {
@@ -327,10 +354,16 @@ impl PartitionWriter {
     /// Takes only one while the partition is unavailable, so that each message's retries end with its own caller.
     fn dequeue_mergeable(self: &Arc<Self>) -> Vec<PendingAppend> {
         let mut state = self.state.lock();
-        let len_max = if self.is_unavailable.load(Relaxed) { 1 } else { MERGED_MESSAGES_MAX };
+        let len_max = if self.is_unavailable.load(Relaxed) {
+            1
+        } else {
+            MERGED_MESSAGES_MAX
+        };
         let can_merge = |appends: &[PendingAppend], next: &PendingAppend| {
             appends.len() < len_max
-                && appends.first().is_none_or(|first| first.can_share_batch_with(next))
+                && appends
+                    .first()
+                    .is_none_or(|first| first.can_share_batch_with(next))
         };
 
         let mut appends = Vec::<PendingAppend>::new();
@@ -351,7 +384,9 @@ impl PartitionWriter {
         slot: &mut ProducerSlot,
         appends: &[PendingAppend],
     ) -> Result<Response> {
-        let Some(first) = appends.first() else { return Ok(Response::default()) };
+        let Some(first) = appends.first() else {
+            return Ok(Response::default());
+        };
         let is_merged = appends.len() > 1;
         let batch = if is_merged {
             merge_batches(appends.iter().map(|append| &append.batch))?
@@ -360,10 +395,18 @@ impl PartitionWriter {
         };
 
         let callers = Callers {
-            deadlines: appends.iter().map(|append| append.deadlines).max().unwrap_or_default(),
+            deadlines: appends
+                .iter()
+                .map(|append| append.deadlines)
+                .max()
+                .unwrap_or_default(),
             node_epoch: first.node_epoch,
             // A rejected merged batch is resent message by message, so its rejection must mean that nothing is stored.
-            rejections: if is_merged { Rejections::Definite } else { first.rejections },
+            rejections: if is_merged {
+                Rejections::Definite
+            } else {
+                first.rejections
+            },
             appends,
         };
         self.send(slot, batch, first.is_delayed, callers).await
@@ -382,16 +425,21 @@ impl PartitionWriter {
         let node = &self.router.local.node;
         let topic_partition = self.topic_partition.clone();
 
-        let record_count =
-            Batch::parse(&batch).map_err(|error| Kind::Invalid.error(error))?.header.record_count;
+        let record_count = Batch::parse(&batch)
+            .map_err(|error| Kind::Invalid.error(error))?
+            .header
+            .record_count;
         loop {
             let is_new_producer = slot.is_none();
-            let ProducerState { id, epoch, next_sequence } =
-                slot.take().unwrap_or_else(|| ProducerState {
-                    id: ProducerId::for_gateway(node.env.random.next_u64()),
-                    epoch: ProducerEpoch(0),
-                    next_sequence: 0,
-                });
+            let ProducerState {
+                id,
+                epoch,
+                next_sequence,
+            } = slot.take().unwrap_or_else(|| ProducerState {
+                id: ProducerId::for_gateway(node.env.random.next_u64()),
+                epoch: ProducerEpoch(0),
+                next_sequence: 0,
+            });
             let batch = records::batch::with_producer(&batch, id, epoch, next_sequence)
                 .map_err(|error| Kind::Invalid.error(error))?;
             let request = Request::Store {
@@ -412,7 +460,11 @@ impl PartitionWriter {
             match &outcome {
                 Ok(_) => {
                     let next_sequence = sequence::add(next_sequence, record_count);
-                    *slot = Some(ProducerState { id, epoch, next_sequence });
+                    *slot = Some(ProducerState {
+                        id,
+                        epoch,
+                        next_sequence,
+                    });
                 }
                 // The partition has lost earlier batches of this producer, as in an unclean election, and has not stored this one. Send it again under a new producer id, unless that was new already.
                 Err(error) if error.is(Kind::OutOfSequence) => {
@@ -429,9 +481,17 @@ impl PartitionWriter {
 
     /// Sends a request to the leader. While the partition is unavailable, retries for as long as a caller waits.
     async fn send_with_retries(&self, request: &Request, callers: Callers<'_>) -> Result<Response> {
-        let Callers { deadlines, node_epoch, rejections, appends } = callers;
+        let Callers {
+            deadlines,
+            node_epoch,
+            rejections,
+            appends,
+        } = callers;
         let require_topic = || self.router.require_topic_exists(self.topic);
-        let no_retries = RequestDeadlines { retry_deadline: Duration::ZERO, ..deadlines };
+        let no_retries = RequestDeadlines {
+            retry_deadline: Duration::ZERO,
+            ..deadlines
+        };
 
         let outcome = match self
             .router
@@ -503,8 +563,13 @@ pub fn merge_batches<'a>(batches: impl IntoIterator<Item = &'a Bytes>) -> Result
         for record in batch.records(batch.record_section()) {
             let record = record.map_err(|error| Kind::Invalid.error(error))?;
             let offset_delta = builder.record_count();
-            builder
-                .push_record(record.timestamp(&batch.header), &Record { offset_delta, ..record });
+            builder.push_record(
+                record.timestamp(&batch.header),
+                &Record {
+                    offset_delta,
+                    ..record
+                },
+            );
         }
     }
     builder.build().map_err(|error| Kind::Invalid.error(error))

@@ -21,8 +21,9 @@ impl RecoveryCheck {
     #[must_use]
     pub fn capture(node: &Node, topic: TopicId, partition: i32) -> RecoveryCheck {
         let image = node.image();
-        let partition_image =
-            image.topic_by_id(topic).and_then(|topic_image| topic_image.partition(partition));
+        let partition_image = image
+            .topic_by_id(topic)
+            .and_then(|topic_image| topic_image.partition(partition));
         RecoveryCheck {
             topic,
             partition,

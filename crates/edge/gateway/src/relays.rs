@@ -21,14 +21,22 @@ pub struct ResponsePools {
 
 impl ResponsePools {
     pub(crate) fn new(replicas: Arc<Replicas>) -> ResponsePools {
-        ResponsePools { replicas, pools: Mutex::default() }
+        ResponsePools {
+            replicas,
+            pools: Mutex::default(),
+        }
     }
 
     /// The memory pool for responses to `node`, created on first use. `None` for this node.
     fn pool(&self, node: NodeId) -> Option<Deliveries> {
         let new_pool = || self.replicas.budget.new_relay_pool();
-        (node != self.replicas.node.id)
-            .then(|| self.pools.lock().entry(node).or_insert_with(new_pool).clone())
+        (node != self.replicas.node.id).then(|| {
+            self.pools
+                .lock()
+                .entry(node)
+                .or_insert_with(new_pool)
+                .clone()
+        })
     }
 
     /// Runs a read for `node`. If that node's memory pool cannot hold the result's `messages`, waits and reads again.
@@ -50,7 +58,9 @@ impl ResponsePools {
         node: NodeId,
         acquire: impl Future<Output = Result<Response>>,
     ) -> Result<Response> {
-        let Some(pool) = self.pool(node) else { return acquire.await };
+        let Some(pool) = self.pool(node) else {
+            return acquire.await;
+        };
         pool.wait_for_free_memory().await;
 
         let mut response = acquire.await?;

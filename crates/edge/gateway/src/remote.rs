@@ -61,7 +61,9 @@ impl<T> Future for AbortOnDrop<Result<T>> {
     type Output = Result<T>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<T>> {
-        self.0.poll_unpin(context).map(|joined| joined.map_err(unavailable)?)
+        self.0
+            .poll_unpin(context)
+            .map(|joined| joined.map_err(unavailable)?)
     }
 }
 
@@ -185,9 +187,15 @@ impl InternalClient {
 
     /// The topic name and partition number for a partition id. Fails if the topic was deleted.
     pub(crate) fn topic_partition_of(&self, partition: PartitionId) -> Result<TopicAndPartition> {
-        let name =
-            self.node().image().topic_by_id(partition.topic_id()).map(|topic| topic.name.clone());
-        Ok((name.ok_or_else(|| Kind::NoTopic.error("The topic was deleted."))?, partition.number))
+        let name = self
+            .node()
+            .image()
+            .topic_by_id(partition.topic_id())
+            .map(|topic| topic.name.clone());
+        Ok((
+            name.ok_or_else(|| Kind::NoTopic.error("The topic was deleted."))?,
+            partition.number,
+        ))
     }
 
     /// Sends a request to the leader of a partition, and retries through a failover until `timeout`.
@@ -214,10 +222,17 @@ impl InternalClient {
         position: Position,
         timeout: Duration,
     ) -> Result<i64> {
-        let request = Request::ResolveOffset { topic_partition: topic_partition.clone(), position };
+        let request = Request::ResolveOffset {
+            topic_partition: topic_partition.clone(),
+            position,
+        };
         Ok(self
             .router
-            .call_leader(topic_partition, &request, self.router.deadlines_after(timeout))
+            .call_leader(
+                topic_partition,
+                &request,
+                self.router.deadlines_after(timeout),
+            )
             .await?
             .offset)
     }
@@ -230,7 +245,10 @@ impl InternalClient {
         topic_partition: TopicAndPartition,
         timeout: Duration,
     ) -> Result<i64> {
-        let request = Request::FetchOffset { group: group.clone(), topic_partition };
+        let request = Request::FetchOffset {
+            group: group.clone(),
+            topic_partition,
+        };
         Ok(self
             .router
             .call_coordinator(group, &request, self.router.deadlines_after(timeout))

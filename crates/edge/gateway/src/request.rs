@@ -60,14 +60,9 @@ pub(crate) enum Request {
         filter: Expression,
     },
     /// Reads the messages of an earlier lease again.
-    RereadLeased {
-        source: LeaseSource,
-        token: i64,
-    },
+    RereadLeased { source: LeaseSource, token: i64 },
     /// Ends when a lease may find messages.
-    WaitForMessages {
-        source: LeaseSource,
-    },
+    WaitForMessages { source: LeaseSource },
     Settle {
         topic_partition: TopicAndPartition,
         group: Arc<str>,
@@ -87,10 +82,7 @@ pub(crate) enum Request {
         position: Position,
     },
     /// Makes a group's queues known to the tools that show lag.
-    RegisterShareTopic {
-        group: Arc<str>,
-        topic: Arc<str>,
-    },
+    RegisterShareTopic { group: Arc<str>, topic: Arc<str> },
     CommitOffset {
         group: Arc<str>,
         topic_partition: TopicAndPartition,
@@ -108,10 +100,7 @@ pub(crate) enum Request {
         start: KeySeekTarget,
     },
     /// An `EndHalfMessage` or a `CancelDelayedMessage` that touches only a message of this owner.
-    AsOwner {
-        owner: String,
-        task: Box<Request>,
-    },
+    AsOwner { owner: String, task: Box<Request> },
     /// A batch with a producer id.
     Store {
         topic_partition: TopicAndPartition,
@@ -210,11 +199,25 @@ pub(crate) enum TransactionStep {
     /// Ends once the partition takes writes.
     Probe(TopicAndPartition),
     /// Tells the coordinator all partitions of the transaction.
-    Begin { producer: i64, epoch: i16, timeout: Duration, partitions: Vec<TopicAndPartition> },
+    Begin {
+        producer: i64,
+        epoch: i16,
+        timeout: Duration,
+        partitions: Vec<TopicAndPartition>,
+    },
     /// A [`Request::Store`] of a transactional batch.
-    Store { topic_partition: TopicAndPartition, topic: TopicId, batch: Bytes, is_delayed: bool },
+    Store {
+        topic_partition: TopicAndPartition,
+        topic: TopicId,
+        batch: Bytes,
+        is_delayed: bool,
+    },
     /// Asks the coordinator to commit or abort. The response says which has happened.
-    End { producer: i64, epoch: i16, commits: bool },
+    End {
+        producer: i64,
+        epoch: i16,
+        commits: bool,
+    },
     /// Ends once the coordinator has written all markers of this producer.
     AwaitMarkers(i64),
 }

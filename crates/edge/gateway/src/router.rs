@@ -41,8 +41,10 @@ pub struct RequestDeadlines {
 
 impl RequestDeadlines {
     /// The request is retried until its caller leaves, also if the replicas do not respond.
-    pub const UNLIMITED: RequestDeadlines =
-        RequestDeadlines { attempt_deadline: Duration::MAX, retry_deadline: Duration::MAX };
+    pub const UNLIMITED: RequestDeadlines = RequestDeadlines {
+        attempt_deadline: Duration::MAX,
+        retry_deadline: Duration::MAX,
+    };
 
     pub(crate) fn is_unlimited(self) -> bool {
         self.attempt_deadline == Duration::MAX
@@ -65,7 +67,10 @@ impl Router {
     #[must_use]
     pub fn deadlines_after(&self, timeout: Duration) -> RequestDeadlines {
         let deadline = self.now() + timeout;
-        RequestDeadlines { attempt_deadline: deadline, retry_deadline: deadline }
+        RequestDeadlines {
+            attempt_deadline: deadline,
+            retry_deadline: deadline,
+        }
     }
 
     /// The link to all nodes, including this one.
@@ -87,7 +92,8 @@ impl Router {
         R: Request,
         F: Future<Output = R::Response> + Send + 'static,
     {
-        self.link().serve(server, move |server, request, _| handler(server, request));
+        self.link()
+            .serve(server, move |server, request, _| handler(server, request));
     }
 
     /// Registers a receiver for the one-way messages (signals) with this name from the cluster's registered nodes.
@@ -117,7 +123,11 @@ impl Router {
         signal: &impl Signal,
         may_be_lost: bool,
     ) -> Option<usize> {
-        let backlog_max = if may_be_lost { SIGNAL_BYTES_MAX / 2 } else { SIGNAL_BYTES_MAX };
+        let backlog_max = if may_be_lost {
+            SIGNAL_BYTES_MAX / 2
+        } else {
+            SIGNAL_BYTES_MAX
+        };
         self.link().send_signal(node, signal, backlog_max)
     }
 
@@ -138,7 +148,8 @@ impl Router {
         request: &R,
         deadlines: RequestDeadlines,
     ) -> Result<R::Reply> {
-        self.call_leader_with_retry_request(topic_partition, request, request, deadlines).await
+        self.call_leader_with_retry_request(topic_partition, request, request, deadlines)
+            .await
     }
 
     /// Like [`Router::call_leader`], but every retry sends `retry` instead of `first`. They differ if the request must change once an earlier attempt may have taken effect.
@@ -170,8 +181,14 @@ impl Router {
         epoch: NodeEpoch,
         precondition: impl Fn() -> Result<()> + Sync,
     ) -> Result<R::Reply> {
-        self.call_with_retries(topic_partition, [request, request], deadlines, epoch, &precondition)
-            .await
+        self.call_with_retries(
+            topic_partition,
+            [request, request],
+            deadlines,
+            epoch,
+            &precondition,
+        )
+        .await
     }
 
     /// Fails permanently once the cluster has fenced this node, which ends its `epoch`.
@@ -246,7 +263,12 @@ impl Router {
         let offsets_partition = self.local.drivers.groups.partition_of(group);
         let offsets_partition =
             offsets_partition.ok_or_else(|| unavailable("the group has no coordinator yet"))?;
-        self.call_leader(&(OFFSETS_TOPIC.into(), offsets_partition), request, deadlines).await
+        self.call_leader(
+            &(OFFSETS_TOPIC.into(), offsets_partition),
+            request,
+            deadlines,
+        )
+        .await
     }
 
     /// Makes one attempt at the partition's current leader. Fails at the deadline, or as soon as another node leads.
@@ -261,8 +283,16 @@ impl Router {
         // A request without a deadline still limits each attempt. Its timeout counts as `Unavailable`, so that the caller retries.
         let is_endless = deadlines.is_unlimited();
         let now = self.now();
-        let deadline = if is_endless { now + CALL_TIME_MAX } else { deadlines.attempt_deadline };
-        let timeout_kind = if is_endless { Kind::Unavailable } else { Kind::TimedOut };
+        let deadline = if is_endless {
+            now + CALL_TIME_MAX
+        } else {
+            deadlines.attempt_deadline
+        };
+        let timeout_kind = if is_endless {
+            Kind::Unavailable
+        } else {
+            Kind::TimedOut
+        };
         let timeout_error =
             || timeout_kind.error("the replicas of the partition did not answer in time");
 
@@ -302,6 +332,8 @@ impl Router {
         let partition = topic
             .partition(*partition_index)
             .ok_or_else(|| Kind::Invalid.error("the topic has no such queue"))?;
-        partition.leader.ok_or_else(|| unavailable("the partition has no leader"))
+        partition
+            .leader
+            .ok_or_else(|| unavailable("the partition has no leader"))
     }
 }

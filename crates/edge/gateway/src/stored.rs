@@ -32,7 +32,10 @@ impl PartitionId {
     /// A partition of a topic.
     #[must_use]
     pub fn of(topic: &TopicImage, number: i32) -> PartitionId {
-        PartitionId { topic: topic.id.0.into_bytes(), number }
+        PartitionId {
+            topic: topic.id.0.into_bytes(),
+            number,
+        }
     }
 
     /// The id of its topic.
@@ -70,7 +73,10 @@ impl Response {
 
 impl From<Offset> for Response {
     fn from(offset: Offset) -> Response {
-        Response { offset: offset.0, ..Response::default() }
+        Response {
+            offset: offset.0,
+            ..Response::default()
+        }
     }
 }
 
@@ -79,7 +85,10 @@ impl From<Vec<LeasedRecord>> for Response {
         let messages = leased.into_iter().map(|message| {
             StoredRecord::new(message.partition, message.delivery_count, message.entry)
         });
-        Response { messages: messages.collect(), ..Response::default() }
+        Response {
+            messages: messages.collect(),
+            ..Response::default()
+        }
     }
 }
 
@@ -150,5 +159,8 @@ pub async fn read_within_budget<T, F: Future<Output = Result<T>>>(
 /// Parses bytes that encode one record. Returns an empty record if they are malformed.
 #[must_use]
 pub fn parse_record(bytes: &[u8]) -> Record<'_> {
-    Records::new(bytes, 1).next().and_then(|record| record.ok()).unwrap_or_default()
+    Records::new(bytes, 1)
+        .next()
+        .and_then(|record| record.ok())
+        .unwrap_or_default()
 }

@@ -92,7 +92,8 @@ impl StatsCollector {
 
     /// Starts the background task, which records the history. The first request for stats does so too.
     pub fn start(self: &Arc<StatsCollector>) {
-        self.has_started.call_once(|| _ = self.internal_client.spawn(run_collector(self.clone())));
+        self.has_started
+            .call_once(|| _ = self.internal_client.spawn(run_collector(self.clone())));
     }
 
     /// Makes the next request wait for stats that include a change just made, if the cluster is small.
@@ -127,7 +128,11 @@ impl StatsCollector {
         }
 
         self.refresh_requested.notify_one();
-        let max_wait = if is_usable { REFRESH_WAIT } else { 4 * REPORT_TIMEOUT };
+        let max_wait = if is_usable {
+            REFRESH_WAIT
+        } else {
+            4 * REPORT_TIMEOUT
+        };
         let mut updates = self.latest.subscribe();
         timeout(
             max_wait,
@@ -151,13 +156,17 @@ async fn run_collector(collector: Arc<StatsCollector>) {
     let mut last_image = collector.broker.image();
     let mut ledger = None;
     loop {
-        let is_requested =
-            timeout(POLL_INTERVAL, collector.refresh_requested.notified()).await.is_some();
+        let is_requested = timeout(POLL_INTERVAL, collector.refresh_requested.notified())
+            .await
+            .is_some();
         let image = collector.broker.image();
         let now = clock.monotonic();
         let times = *collector.times.lock();
         if image.version() != last_image.version() {
-            collector.history.lock().record_leader_changes(&last_image, &image, clock.wall_ms());
+            collector
+                .history
+                .lock()
+                .record_leader_changes(&last_image, &image, clock.wall_ms());
         }
 
         last_image = image;
@@ -168,7 +177,10 @@ async fn run_collector(collector: Arc<StatsCollector>) {
             .is_some_and(|requested_at| now.saturating_sub(requested_at) < IDLE_TIMEOUT);
         let is_small = || {
             cached.item_count.max(last_image.topic_count()) <= SMALL_CLUSTER_SIZE
-                && last_image.topics().map(|topic| topic.partitions.len()).sum::<usize>()
+                && last_image
+                    .topics()
+                    .map(|topic| topic.partitions.len())
+                    .sum::<usize>()
                     <= SMALL_CLUSTER_SIZE
         };
         let is_due = if is_requested {
@@ -197,14 +209,23 @@ async fn refresh_stats(
         .filter(|broker| !broker.fenced || broker.id == collector.broker.node_id())
         .map(|broker| broker.id)
         .collect();
-    let reports = join_all(live_nodes.iter().map(|node| fetch_node_report(collector, *node))).await;
+    let reports = join_all(
+        live_nodes
+            .iter()
+            .map(|node| fetch_node_report(collector, *node)),
+    )
+    .await;
 
     let broker = collector.broker.clone();
     let reports = live_nodes.into_iter().zip(reports).collect();
     let merging = env::blocking(move || Survey::from_reports(&broker, now, reports, &previous));
     let Ok(mut stats) = merging.await else { return };
     Box::pin(stats.count_lags_in_messages(&collector.internal_client.replicas)).await;
-    timeout(REPORT_TIMEOUT, Box::pin(update_settled_tally(collector, &stats, ledger))).await;
+    timeout(
+        REPORT_TIMEOUT,
+        Box::pin(update_settled_tally(collector, &stats, ledger)),
+    )
+    .await;
 
     let empty_tally = LedgerCache::default();
     let tally = ledger.as_ref().map_or(&empty_tally, |(_, tally)| tally);
@@ -212,11 +233,15 @@ async fn refresh_stats(
         Some(consumed) => consumed(&stats).await,
         None => Vec::new(),
     };
-    let counted_queues = queues.into_iter().filter_map(|(id, consumed)| Some((id, consumed?)));
+    let counted_queues = queues
+        .into_iter()
+        .filter_map(|(id, consumed)| Some((id, consumed?)));
     // Offsets cannot tell dead letters from delayed messages, so a queue with those is not counted.
     let counted_queues = counted_queues.filter(|(_, consumed)| !consumed.includes_expired);
     let consumed = std::collections::HashMap::<_, _>::from_iter(counted_queues);
-    consumed.keys().for_each(|id| stats.mark_dead_letter_topic(*id));
+    consumed
+        .keys()
+        .for_each(|id| stats.mark_dead_letter_topic(*id));
     stats.count_open_dead_letters(|topic, partition, retained| {
         let count_unsettled =
             |offsets: Range<i64>| tally.count_unsettled(&topic.0.to_string(), partition, offsets);
@@ -228,7 +253,10 @@ async fn refresh_stats(
         let consumed_ranges = in_partition
             .map(|(_, range)| range.start.max(retained.start)..range.end.min(retained.end));
         count_unsettled(retained.clone())
-            - consumed_ranges.filter(|range| !range.is_empty()).map(count_unsettled).sum::<i64>()
+            - consumed_ranges
+                .filter(|range| !range.is_empty())
+                .map(count_unsettled)
+                .sum::<i64>()
     });
 
     let collector = collector.clone();
@@ -256,7 +284,10 @@ async fn update_settled_tally(
         .partition_offsets(0)
         .filter(|offsets| tally.is_behind(Offset(offsets.end)))?;
     let cluster = collector.kafka_clients.connect_to_cluster().await.ok()?;
-    tally.catch_up(&cluster, Offset(retained.start)..Offset(retained.end)).await.ok()
+    tally
+        .catch_up(&cluster, Offset(retained.start)..Offset(retained.end))
+        .await
+        .ok()
 }
 
 /// Gets the stats of one node. `None` if it does not respond in time.

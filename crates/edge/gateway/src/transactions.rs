@@ -60,7 +60,10 @@ impl Transactor {
     /// Creates a transactor that has no transactional id yet.
     #[must_use]
     pub fn new(router: Arc<Router>) -> Transactor {
-        Transactor { router, idle_producers: Mutex::default() }
+        Transactor {
+            router,
+            idle_producers: Mutex::default(),
+        }
     }
 
     /// Waits until a partition accepts writes. The flow counts as blocked while a disk is full.
@@ -70,9 +73,13 @@ impl Transactor {
         flow: &WriteFlow,
         topic_partition: &TopicAndPartition,
     ) -> Result<()> {
-        self.write_step(flow, topic_partition, TransactionStep::Probe(topic_partition.clone()))
-            .await
-            .map(drop)
+        self.write_step(
+            flow,
+            topic_partition,
+            TransactionStep::Probe(topic_partition.clone()),
+        )
+        .await
+        .map(drop)
     }
 
     /// Begins a transaction over `partitions`, by registering them all at the coordinator. `flow` tracks the client's writes, which wait while a disk is full. Fails with [`Kind::Ended`] if the coordinator has aborted or expired the producer id.
@@ -97,7 +104,14 @@ impl Transactor {
         };
         self.write_step(flow, &coordinator, begin).await?;
         let deadlines = self.router.deadlines_after(timeout);
-        Ok(Transaction { transactor: self, flow, producer, coordinator, timeout, deadlines })
+        Ok(Transaction {
+            transactor: self,
+            flow,
+            producer,
+            coordinator,
+            timeout,
+            deadlines,
+        })
     }
 
     /// Takes an idle producer id from the pool, or creates one. A producer id keeps its first timeout, so only those with the default timeout are reused.
@@ -113,7 +127,10 @@ impl Transactor {
             return slot.producer;
         }
         let id = ProducerId::for_gateway(self.router.local.node.env.random.next_u64());
-        Producer { id, epoch: ProducerEpoch(0) }
+        Producer {
+            id,
+            epoch: ProducerEpoch(0),
+        }
     }
 
     /// The partition of the transaction state topic that coordinates `producer`. Creates that topic and waits for it if it is missing.
@@ -130,8 +147,10 @@ impl Transactor {
             {
                 return Ok((TRANSACTION_STATE_TOPIC.into(), state_partition));
             }
-            Kind::Unavailable
-                .ensure(self.router.now() < deadline, "transactions have no coordinator yet")?;
+            Kind::Unavailable.ensure(
+                self.router.now() < deadline,
+                "transactions have no coordinator yet",
+            )?;
             env::clock::sleep(COORDINATOR_POLL_INTERVAL).await;
         }
     }
@@ -202,22 +221,32 @@ impl Transaction<'_> {
     pub async fn commit(&self) -> Result<bool> {
         let outcome = self
             .transactor
-            .write_step(self.flow, &self.coordinator, self.end_step(Decision::Commit))
+            .write_step(
+                self.flow,
+                &self.coordinator,
+                self.end_step(Decision::Commit),
+            )
             .await?;
         Ok(outcome == StepOutcome::Committed)
     }
 
     /// Aborts the transaction, so that the consumers of its partitions need not wait for its timeout.
     pub async fn abort(self) {
-        if self.call_coordinator(self.end_step(Decision::Abort)).await.is_ok() {
+        if self
+            .call_coordinator(self.end_step(Decision::Abort))
+            .await
+            .is_ok()
+        {
             self.close().await;
         }
     }
 
     /// Waits a limited time for the markers of an ended transaction, after which consumers see its outcome. Then returns its producer id to the pool, if it can be reused.
     pub async fn close(self) {
-        let are_markers_written =
-            self.call_coordinator(TransactionStep::AwaitMarkers(self.producer.id.0)).await.is_ok();
+        let are_markers_written = self
+            .call_coordinator(TransactionStep::AwaitMarkers(self.producer.id.0))
+            .await
+            .is_ok();
         let next_producer = self.producer.with_next_epoch();
         // Only producers with the default timeout are reused, because an id keeps its first timeout. It also needs a spare epoch, because the end of its next transaction raises the epoch again.
         if are_markers_written
@@ -234,12 +263,22 @@ impl Transaction<'_> {
 
     fn end_step(&self, decision: Decision) -> TransactionStep {
         let commits = matches!(decision, Decision::Commit);
-        TransactionStep::End { producer: self.producer.id.0, epoch: self.producer.epoch.0, commits }
+        TransactionStep::End {
+            producer: self.producer.id.0,
+            epoch: self.producer.epoch.0,
+            commits,
+        }
     }
 
     /// Sends a step to the transaction coordinator, with a short timeout.
     async fn call_coordinator(&self, step: TransactionStep) -> Result<StepOutcome> {
         let router = &self.transactor.router;
-        router.call_leader(&self.coordinator, &step, router.deadlines_after(MARKERS_TIMEOUT)).await
+        router
+            .call_leader(
+                &self.coordinator,
+                &step,
+                router.deadlines_after(MARKERS_TIMEOUT),
+            )
+            .await
     }
 }

@@ -39,9 +39,14 @@ pub fn describe_user_permissions(agent: &Agent, user: &str) -> Result<Vec<String
     let principal = principal_of(user);
     let policy = agent.gateway().guard().policy();
 
-    let acls =
-        policy.acls().iter().filter(|acl| acl.principal == principal).map(ToString::to_string);
-    let super_user_line = agent.is_super_user(user).then(|| format!("super.users has {principal}"));
+    let acls = policy
+        .acls()
+        .iter()
+        .filter(|acl| acl.principal == principal)
+        .map(ToString::to_string);
+    let super_user_line = agent
+        .is_super_user(user)
+        .then(|| format!("super.users has {principal}"));
     Ok(super_user_line.into_iter().chain(acls).collect())
 }
 
@@ -49,12 +54,21 @@ pub fn describe_user_permissions(agent: &Agent, user: &str) -> Result<Vec<String
 #[env::boxed]
 pub async fn preview_user_deletion(agent: &Agent, user: &str) -> Result<UserRemains> {
     agent.require(Action::Describe, Resource::CLUSTER)?;
-    let deletion_error = agent.check_user_deletion(user).await.err().map(|error| error.message);
+    let deletion_error = agent
+        .check_user_deletion(user)
+        .await
+        .err()
+        .map(|error| error.message);
     let principal = principal_of(user);
 
     let policy = agent.gateway().guard().policy();
-    let acls = policy.acls_of(user).filter(|acl| acl.allows).map(ToString::to_string);
-    let quotas = policy.quota_entities_of(user).map(|entity| format!("the quotas of {entity}"));
+    let acls = policy
+        .acls_of(user)
+        .filter(|acl| acl.allows)
+        .map(ToString::to_string);
+    let quotas = policy
+        .quota_entities_of(user)
+        .map(|entity| format!("the quotas of {entity}"));
     let permissions = acls.chain(quotas).collect();
 
     // `effects` lists what outlives the user.
@@ -67,13 +81,18 @@ pub async fn preview_user_deletion(agent: &Agent, user: &str) -> Result<UserRema
 
     // The AMQP bindings, policies and exchange settings that the user has created keep routing messages.
     let image = agent.gateway().image();
-    let user_routes =
-        image.topology().authors().filter(|(_, author)| *author.principal == principal);
+    let user_routes = image
+        .topology()
+        .authors()
+        .filter(|(_, author)| *author.principal == principal);
     effects.extend(user_routes.map(|(route, _)| match route {
         Route::Queue(name) => format!("the dead-letter exchange of queue {name}"),
         Route::Exchange(name) => format!("the alternate exchange of exchange {name}"),
         Route::Binding(binding) => {
-            format!("the binding '{}' of exchange {}", binding.key, binding.source)
+            format!(
+                "the binding '{}' of exchange {}",
+                binding.key, binding.source
+            )
         }
         Route::Policy(name) => format!("the policy {name}"),
     }));
@@ -98,14 +117,22 @@ fn describe_delegation_tokens(agent: &Agent, principal: &str) -> Vec<String> {
     }
 
     let policy = agent.gateway().guard().policy();
-    let tokens = policy.tokens().values().filter(|token| token.belongs_to(principal));
-    tokens.map(|token| format!("{}, which logs in as {}", token.id, token.owner)).collect()
+    let tokens = policy
+        .tokens()
+        .values()
+        .filter(|token| token.belongs_to(principal));
+    tokens
+        .map(|token| format!("{}, which logs in as {}", token.id, token.owner))
+        .collect()
 }
 
 /// Asks all nodes for the backlogs of the MQTT sessions that belong to `principal`. Leaves out those that the caller may not describe.
 async fn session_backlogs(agent: &Agent, principal: String) -> Vec<Backlog> {
     let mut partial_backlogs = Vec::new();
-    for (_, reply) in call_all_nodes(agent, &NodeRequest::BacklogsOfUser(principal)).await.by_node {
+    for (_, reply) in call_all_nodes(agent, &NodeRequest::BacklogsOfUser(principal))
+        .await
+        .by_node
+    {
         if let NodeResponse::Backlogs(node_backlogs) = reply {
             partial_backlogs.extend(node_backlogs);
         }
@@ -122,7 +149,10 @@ fn describe_other_auth_methods(agent: &Agent, user: &str) -> Vec<String> {
     let mut lines = Vec::new();
     for listener in &agent.gateway().config().security.listeners {
         let methods = [
-            (listener.plain_users.contains_key(user), "its password in sasl.jaas.config"),
+            (
+                listener.plain_users.contains_key(user),
+                "its password in sasl.jaas.config",
+            ),
             (listener.oauth.is_some(), "an OAuth token with its name"),
             (
                 listener.has_authentication() && !listener.protocol.has_sasl(),
@@ -131,7 +161,10 @@ fn describe_other_auth_methods(agent: &Agent, user: &str) -> Vec<String> {
         ];
         let enabled = methods.into_iter().filter(|(is_enabled, _)| *is_enabled);
         lines.extend(enabled.map(|(_, method)| {
-            format!("authentication at the listener {} with {method}", listener.name)
+            format!(
+                "authentication at the listener {} with {method}",
+                listener.name
+            )
         }));
     }
     lines
@@ -161,7 +194,9 @@ async fn describe_scheduled_messages(agent: &Agent, principal: &str) -> Result<V
         if (may_write || has_indirect_acl)
             && agent.is_allowed(Action::Describe, Resource::topic(&topic))
         {
-            lines.push(format!("delayed messages in topic {topic}, which may be its own: {count}"));
+            lines.push(format!(
+                "delayed messages in topic {topic}, which may be its own: {count}"
+            ));
         }
     }
 
@@ -169,15 +204,20 @@ async fn describe_scheduled_messages(agent: &Agent, principal: &str) -> Result<V
         return Ok(lines);
     }
     for kind in ["reminders", "notices"] {
-        let query =
-            backlog::ViewQuery { kind: Some(kind.to_owned()), ..backlog::ViewQuery::default() };
+        let query = backlog::ViewQuery {
+            kind: Some(kind.to_owned()),
+            ..backlog::ViewQuery::default()
+        };
         let backlogs = backlog::list(agent, query)
             .await?
             .items
             .into_iter()
             .filter(|backlog| backlog.delayed > 0);
         lines.extend(backlogs.map(|backlog| {
-            format!("{kind} of {}, which may be its own: {}", backlog.reader, backlog.delayed)
+            format!(
+                "{kind} of {}, which may be its own: {}",
+                backlog.reader, backlog.delayed
+            )
         }));
     }
     Ok(lines)
@@ -192,7 +232,15 @@ pub fn list_copy_sources(agent: &Agent) -> Result<CopySources> {
     let policy = agent.gateway().guard().policy();
     let copies = policy.acls().copy_sources();
 
-    let sources_of =
-        |target: &str| copies.sources_of(target).into_iter().map(str::to_owned).collect();
-    Ok(copies.iter().map(|(target, _)| (target.clone(), sources_of(target))).collect())
+    let sources_of = |target: &str| {
+        copies
+            .sources_of(target)
+            .into_iter()
+            .map(str::to_owned)
+            .collect()
+    };
+    Ok(copies
+        .iter()
+        .map(|(target, _)| (target.clone(), sources_of(target)))
+        .collect())
 }

@@ -46,18 +46,26 @@ pub struct ViewQuery {
 pub async fn list(agent: &Agent, query: ViewQuery) -> Result<Listing<Backlog>> {
     let rows = page_range(query.offset, query.limit)?;
     let search_text = query.q.to_lowercase();
-    let is_valid_kind = query.kind.as_deref().is_none_or(|kind| BACKLOG_KINDS.contains(&kind));
-    Kind::Invalid
-        .ensure(is_valid_kind, format_args!("The kinds are {}.", BACKLOG_KINDS.join(", ")))?;
+    let is_valid_kind = query
+        .kind
+        .as_deref()
+        .is_none_or(|kind| BACKLOG_KINDS.contains(&kind));
+    Kind::Invalid.ensure(
+        is_valid_kind,
+        format_args!("The kinds are {}.", BACKLOG_KINDS.join(", ")),
+    )?;
 
     let (responses, cluster_stats) = tokio::join!(
         call_all_nodes(agent, &NodeRequest::Backlogs),
         agent.gateway().stats_collector().cluster_stats()
     );
-    let partial_backlogs = responses.by_node.into_iter().flat_map(|(_, reply)| match reply {
-        NodeResponse::Backlogs(node_backlogs) => node_backlogs,
-        _ => Vec::new(),
-    });
+    let partial_backlogs = responses
+        .by_node
+        .into_iter()
+        .flat_map(|(_, reply)| match reply {
+            NodeResponse::Backlogs(node_backlogs) => node_backlogs,
+            _ => Vec::new(),
+        });
     let readers = merge_partial_backlogs(partial_backlogs.collect());
     let mut readers_by_dead_letter_topic = BTreeMap::<String, BTreeSet<String>>::new();
     for reader in &readers {
@@ -88,11 +96,20 @@ pub async fn list(agent: &Agent, query: ViewQuery) -> Result<Listing<Backlog>> {
     let deadline = Deadline::after(DEAD_LETTER_READ_TIMEOUT);
     let mut shared_topics = BTreeMap::new();
     let mut backlogs = Vec::new();
-    for ReaderBacklog { mut backlog, dead_letter_topics, .. } in Vec::from_iter(matching) {
+    for ReaderBacklog {
+        mut backlog,
+        dead_letter_topics,
+        ..
+    } in Vec::from_iter(matching)
+    {
         let mut counts = Vec::new();
         for name in dead_letter_topics {
-            let Some(unsettled) = unsettled_dead_letters(&name) else { continue };
-            let Some(topic) = cluster_stats.image.topic(&name) else { continue };
+            let Some(unsettled) = unsettled_dead_letters(&name) else {
+                continue;
+            };
+            let Some(topic) = cluster_stats.image.topic(&name) else {
+                continue;
+            };
             if unsettled == 0 || readers_by_dead_letter_topic[&name].len() == 1 {
                 counts.push(unsettled);
                 continue;
@@ -115,9 +132,18 @@ pub async fn list(agent: &Agent, query: ViewQuery) -> Result<Listing<Backlog>> {
     }
     // A backlog of unknown length comes first.
     backlogs.sort_by_key(|backlog| {
-        Reverse((backlog.waiting.unwrap_or(i64::MAX), backlog.in_flight, backlog.dead_letters))
+        Reverse((
+            backlog.waiting.unwrap_or(i64::MAX),
+            backlog.in_flight,
+            backlog.dead_letters,
+        ))
     });
-    Ok(Listing::paginate(agent, backlogs, rows, responses.missing_nodes))
+    Ok(Listing::paginate(
+        agent,
+        backlogs,
+        rows,
+        responses.missing_nodes,
+    ))
 }
 
 /// Counts the dead letters that were neither redriven nor discarded, in each topic that has some and that the caller may describe.
@@ -128,7 +154,10 @@ pub async fn count_unsettled_dead_letters(agent: &Agent) -> Result<BTreeMap<Stri
         .topics()
         .filter(|topic| agent.is_allowed(Action::Describe, Resource::topic(&topic.name)));
     let counts = visible_topics.filter_map(|topic| {
-        Some((topic.name.to_string(), cluster_stats.topic(topic.id).open_dead_letters?))
+        Some((
+            topic.name.to_string(),
+            cluster_stats.topic(topic.id).open_dead_letters?,
+        ))
     });
     Ok(counts.filter(|(_, count)| *count > 0).collect())
 }
@@ -180,7 +209,10 @@ mod tests {
             oldest,
             ..Default::default()
         };
-        ReaderBacklog { backlog, ..ReaderBacklog::default() }
+        ReaderBacklog {
+            backlog,
+            ..ReaderBacklog::default()
+        }
     }
 
     #[test]
@@ -200,7 +232,11 @@ mod tests {
         );
         let orders = &readers[1].backlog;
         assert_eq!(orders.waiting, Some(8));
-        assert_eq!(orders.consumers, Some(2), "each partition has the same consumers");
+        assert_eq!(
+            orders.consumers,
+            Some(2),
+            "each partition has the same consumers"
+        );
         assert_eq!(orders.oldest, Some(70));
     }
 

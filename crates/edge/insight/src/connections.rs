@@ -14,8 +14,9 @@ use crate::nodes::{
 };
 
 /// The names of the listeners' protocols.
-const PROTOCOL_NAMES: [&str; 8] =
-    ["kafka", "rocketmq", "remoting", "mqtt", "amqp", "stomp", "nats", "http"];
+const PROTOCOL_NAMES: [&str; 8] = [
+    "kafka", "rocketmq", "remoting", "mqtt", "amqp", "stomp", "nats", "http",
+];
 
 /// Which connections to list.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -38,7 +39,11 @@ pub struct ViewQuery {
 
 /// An open connection.
 #[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "http", derive(schemars::JsonSchema), schemars(rename = "Connection"))]
+#[cfg_attr(
+    feature = "http",
+    derive(schemars::JsonSchema),
+    schemars(rename = "Connection")
+)]
 pub struct OpenConnection {
     /// Its node, a dash and a number.
     pub id: String,
@@ -100,8 +105,11 @@ pub async fn list(agent: &Agent, query: ViewQuery) -> Result<Listing<OpenConnect
     let mut total = 0;
     for (node, reply) in responses.by_node {
         if let NodeResponse::Connections(reports, match_count) = reply {
-            connections
-                .extend(reports.into_iter().map(|report| to_listing_row(agent, node, report)));
+            connections.extend(
+                reports
+                    .into_iter()
+                    .map(|report| to_listing_row(agent, node, report)),
+            );
             total += match_count;
         }
     }
@@ -121,7 +129,10 @@ pub async fn list(agent: &Agent, query: ViewQuery) -> Result<Listing<OpenConnect
     } else {
         connections.sort_by_key(|connection| connection.since);
     }
-    Ok(Listing { total, ..Listing::paginate(agent, connections, rows, responses.missing_nodes) })
+    Ok(Listing {
+        total,
+        ..Listing::paginate(agent, connections, rows, responses.missing_nodes)
+    })
 }
 
 /// Converts a node's report of a connection into a row of the listing, without the topics that the caller may not describe.
@@ -130,14 +141,20 @@ fn to_listing_row(agent: &Agent, node: NodeId, report: ConnectionReport) -> Open
         let is_visible = |(name, is_topic): &(String, bool)| {
             !is_topic || agent.is_allowed(Action::Describe, Resource::topic(name))
         };
-        names.into_iter().filter(is_visible).map(|(name, _)| name).collect()
+        names
+            .into_iter()
+            .filter(is_visible)
+            .map(|(name, _)| name)
+            .collect()
     };
     let [bytes_in, bytes_out] = report.traffic;
     let [bytes_in_per_second, bytes_out_per_second] = report.rates;
     OpenConnection {
         id: format!("{node}-{}", report.connection_id),
         // In a protocol without client ids, the protocol's name stands in as the client id for quotas. Do not show that.
-        client: report.client_id.filter(|client_id| *client_id != report.protocol),
+        client: report
+            .client_id
+            .filter(|client_id| *client_id != report.protocol),
         protocol: report.protocol,
         vhost: report.vhost,
         user: report.principal.as_deref().map(user_name_of),
@@ -161,13 +178,20 @@ pub async fn close(agent: &Agent, id: &str) -> Result<()> {
     });
     let (node, connection_id) = parsed_id
         .ok_or_else(|| Kind::Invalid.error("The id of a connection looks like 1-4711."))?;
-    agent.gateway().image().broker(node).ok_or_else(|| not_found("connection", id))?;
+    agent
+        .gateway()
+        .image()
+        .broker(node)
+        .ok_or_else(|| not_found("connection", id))?;
 
     let router = &agent.gateway().internal_client().router;
     let request = NodeRequest::CloseConnection(connection_id);
     let reply = router.call_node(node, &request, NODE_WAIT).await;
     match reply.map_err(|error| {
-        unavailable(format_args!("Node {node} does not answer: {}", error.message))
+        unavailable(format_args!(
+            "Node {node} does not answer: {}",
+            error.message
+        ))
     })? {
         NodeResponse::Closed(Some(description)) => {
             agent.audit("CloseConnection", &format!("{id}: {description}"), Ok(()))

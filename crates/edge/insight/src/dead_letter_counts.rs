@@ -30,11 +30,17 @@ impl DeadLetterCounts {
         deadline: Deadline,
     ) -> DeadLetterCounts {
         let gateway = agent.gateway();
-        let node_agent =
-            Agent::new(gateway.clone(), gateway.guard().local_node_caller(), Arc::default());
+        let node_agent = Agent::new(
+            gateway.clone(),
+            gateway.guard().local_node_caller(),
+            Arc::default(),
+        );
         let mut counts = DeadLetterCounts::default();
         let outcome = timeout_at(deadline, counts.count_topic(&node_agent, topic)).await;
-        DeadLetterCounts { is_complete: matches!(outcome, Some(Ok(()))), ..counts }
+        DeadLetterCounts {
+            is_complete: matches!(outcome, Some(Ok(()))),
+            ..counts
+        }
     }
 
     /// Reads a dead-letter topic to its end, and counts each record that was neither redriven nor discarded under its group and source topic.
@@ -53,9 +59,14 @@ impl DeadLetterCounts {
 
     /// The number of dead letters that come from the group or queue of `backlog`, and from its topic.
     pub(crate) fn count_for(&self, backlog: &Backlog) -> i64 {
-        let Some(topic) = backlog.topic.as_deref() else { return 0 };
+        let Some(topic) = backlog.topic.as_deref() else {
+            return 0;
+        };
         // An AMQP queue's dead letters name no group.
         let group = (backlog.kind != "queue").then(|| backlog.reader.clone());
-        self.by_origin.get(&(group, topic.into())).copied().unwrap_or(0)
+        self.by_origin
+            .get(&(group, topic.into()))
+            .copied()
+            .unwrap_or(0)
     }
 }

@@ -11,8 +11,13 @@ use crate::nodes::{NodeRequest, NodeResponse, call_all_nodes};
 pub(crate) async fn count_in_cluster(agent: &Agent) -> BTreeMap<String, i64> {
     let mut counts = BTreeMap::new();
 
-    for (_, reply) in call_all_nodes(agent, &NodeRequest::DelayedCounts).await.by_node {
-        let NodeResponse::DelayedCounts(partition_counts) = reply else { continue };
+    for (_, reply) in call_all_nodes(agent, &NodeRequest::DelayedCounts)
+        .await
+        .by_node
+    {
+        let NodeResponse::DelayedCounts(partition_counts) = reply else {
+            continue;
+        };
         for (topic, count) in partition_counts {
             *counts.entry(topic).or_default() += count;
         }
@@ -32,8 +37,12 @@ pub(crate) async fn count_in_leader_partitions(inspector: &Inspector) -> Vec<(St
 
     let mut counts = Vec::new();
     for partition in partitions {
-        if let Ok(waiting) =
-            inspector.internal_client.drivers.delays.delayed_backlog(&partition).await
+        if let Ok(waiting) = inspector
+            .internal_client
+            .drivers
+            .delays
+            .delayed_backlog(&partition)
+            .await
             && waiting.count > 0
         {
             counts.push((partition.id().topic.to_string(), waiting.count));

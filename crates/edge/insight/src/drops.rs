@@ -39,8 +39,9 @@ pub async fn list(agent: &Agent, query: ViewQuery) -> Result<Listing<Dropped>> {
     }
 
     events.retain(|event| {
-        let optional_fields =
-            [&event.protocol, &event.topic, &event.user, &event.client].into_iter().flatten();
+        let optional_fields = [&event.protocol, &event.topic, &event.user, &event.client]
+            .into_iter()
+            .flatten();
         optional_fields
             .chain([&event.reason, &event.detail])
             .any(|field| field.to_lowercase().contains(&search_text))
@@ -52,10 +53,13 @@ pub async fn list(agent: &Agent, query: ViewQuery) -> Result<Listing<Dropped>> {
 /// Asks all nodes which messages they have recently dropped and which requests they have rejected. Leaves out topics that the caller may not describe. Also returns the nodes that did not respond.
 pub(crate) async fn collect_visible_drops(agent: &Agent) -> (Vec<Dropped>, Vec<i32>) {
     let responses = call_all_nodes(agent, &NodeRequest::Drops).await;
-    let events = responses.by_node.into_iter().flat_map(|(_, reply)| match reply {
-        NodeResponse::Drops(node_events) => node_events,
-        _ => Vec::new(),
-    });
+    let events = responses
+        .by_node
+        .into_iter()
+        .flat_map(|(_, reply)| match reply {
+            NodeResponse::Drops(node_events) => node_events,
+            _ => Vec::new(),
+        });
     let is_visible = |event: &Dropped| {
         event
             .topic

@@ -68,7 +68,10 @@ impl GroupInspection {
             .iter()
             .filter(|group| group.interests.mismatch != Some(SubscriptionMismatch::Topics));
         let warnings = affected_groups.filter_map(|group| {
-            Some((group.name.to_string(), describe_subscription_mismatch(group)?.to_owned()))
+            Some((
+                group.name.to_string(),
+                describe_subscription_mismatch(group)?.to_owned(),
+            ))
         });
         warnings.take(STANDINGS_MAX).collect()
     }
@@ -83,7 +86,12 @@ fn add_topics_without_offsets(image: &Image, group: &mut GroupStats) {
             && image.topic(topic).is_some()
     };
     group.topics.extend(
-        group.interests.topics.iter().filter(is_new).map(|topic| (topic.clone(), Vec::new())),
+        group
+            .interests
+            .topics
+            .iter()
+            .filter(is_new)
+            .map(|topic| (topic.clone(), Vec::new())),
     );
 }
 
@@ -131,8 +139,10 @@ impl Inspect for GroupInspection {
                     .into_iter()
                     .map(|subscription| share_group_backlog(inspector, &image, subscription)),
             );
-            let mut readers: Vec<_> =
-                stream::iter(share_backlogs).buffered(AT_ONCE).collect().await;
+            let mut readers: Vec<_> = stream::iter(share_backlogs)
+                .buffered(AT_ONCE)
+                .collect()
+                .await;
 
             readers.extend(consumer_subscriptions.into_iter().map(|subscription| {
                 let mut reader =
@@ -143,15 +153,26 @@ impl Inspect for GroupInspection {
                     committed_offsets(&image, subscription).map(|position| lags.get(&position)),
                 );
 
-                let total_lag: Option<i64> =
-                    partition_lags.iter().map(|lag| Some((*lag)?.message_count)).sum();
+                let total_lag: Option<i64> = partition_lags
+                    .iter()
+                    .map(|lag| Some((*lag)?.message_count))
+                    .sum();
                 // If the members never commit, the broker cannot know their lag.
-                backlog.waiting = if subscription.positions.is_empty() { None } else { total_lag };
-                backlog.oldest =
-                    partition_lags.iter().flatten().filter_map(|lag| lag.first_timestamp).min();
+                backlog.waiting = if subscription.positions.is_empty() {
+                    None
+                } else {
+                    total_lag
+                };
+                backlog.oldest = partition_lags
+                    .iter()
+                    .flatten()
+                    .filter_map(|lag| lag.first_timestamp)
+                    .min();
                 backlog.estimated = partition_lags.iter().flatten().any(|lag| lag.is_estimate);
-                backlog.behind_transaction =
-                    partition_lags.iter().flatten().any(|lag| lag.is_behind_transaction);
+                backlog.behind_transaction = partition_lags
+                    .iter()
+                    .flatten()
+                    .any(|lag| lag.is_behind_transaction);
 
                 // A partition without a committed offset counts in full, which may be too much.
                 for lag in uncommitted_partitions(&image, subscription)
@@ -163,12 +184,17 @@ impl Inspect for GroupInspection {
                 reader
             }));
 
-            readers.extend(groups.iter().filter(|group| group.topics.is_empty()).map(|group| {
-                let mut reader = new_group_backlog(node, group, None);
-                // The group has committed nothing, or its offsets are missing. So its lag is unknown if it has members.
-                reader.backlog.waiting = (group.members == 0).then_some(0);
-                reader
-            }));
+            readers.extend(
+                groups
+                    .iter()
+                    .filter(|group| group.topics.is_empty())
+                    .map(|group| {
+                        let mut reader = new_group_backlog(node, group, None);
+                        // The group has committed nothing, or its offsets are missing. So its lag is unknown if it has members.
+                        reader.backlog.waiting = (group.members == 0).then_some(0);
+                        reader
+                    }),
+            );
             readers
         })
     }
@@ -184,10 +210,9 @@ impl Inspect for GroupInspection {
             let topic_subscriptions = subscriptions_of(&groups)
                 .filter(|subscription| *subscription.topic == location.topic)
                 .take(STANDINGS_MAX);
-            stream::iter(Vec::from_iter(
-                topic_subscriptions
-                    .map(|subscription| delivery_status(inspector, subscription, location)),
-            ))
+            stream::iter(Vec::from_iter(topic_subscriptions.map(|subscription| {
+                delivery_status(inspector, subscription, location)
+            })))
             .buffered(AT_ONCE)
             .collect()
             .await
@@ -234,8 +259,10 @@ impl Inspect for GroupInspection {
     /// Explains where a message would go, for the protocols whose producers name the topic directly. Returns `None` for the other protocols.
     fn plan_route(&self, agent: &Agent, query: &Question) -> Option<Result<RoutePlan>> {
         matches!(&*query.protocol, "kafka" | "rocketmq" | "remoting" | "http").then(|| {
-            let topic =
-                query.to.as_deref().ok_or_else(|| Kind::Invalid.error("Name the topic."))?;
+            let topic = query
+                .to
+                .as_deref()
+                .ok_or_else(|| Kind::Invalid.error("Name the topic."))?;
             agent.require(Action::Describe, Resource::topic(topic))?;
             Ok(RoutePlan {
                 steps: Vec::new(),
@@ -252,7 +279,14 @@ fn is_share_group(group: &GroupStats) -> bool {
 /// Each pair of a group and one of its topics.
 fn subscriptions_of(groups: &[GroupStats]) -> impl Iterator<Item = Subscription<'_>> {
     groups.iter().flat_map(|group| {
-        group.topics.iter().map(move |(topic, positions)| Subscription { group, topic, positions })
+        group
+            .topics
+            .iter()
+            .map(move |(topic, positions)| Subscription {
+                group,
+                topic,
+                positions,
+            })
     })
 }
 
@@ -272,15 +306,20 @@ fn uncommitted_partitions<'a>(
     image: &'a Image,
     subscription: Subscription<'a>,
 ) -> impl Iterator<Item = (PartitionId, i64)> {
-    let Subscription { group, topic, positions } = subscription;
+    let Subscription {
+        group,
+        topic,
+        positions,
+    } = subscription;
     let topic = image.topic(topic).filter(|topic| {
         let is_partly_committed = !positions.is_empty() && positions.len() < topic.partitions.len();
         group.members > 0 && is_partly_committed
     });
     topic.into_iter().flat_map(move |topic| {
         let committed = BTreeSet::from_iter(positions.iter().map(|position| position.partition));
-        let other_indexes =
-            (0..).take(topic.partitions.len()).filter(move |index| !committed.contains(index));
+        let other_indexes = (0..)
+            .take(topic.partitions.len())
+            .filter(move |index| !committed.contains(index));
         other_indexes.map(|index| (PartitionId::of(topic, index), 0))
     })
 }
@@ -288,7 +327,11 @@ fn uncommitted_partitions<'a>(
 /// Creates the backlog entry of a group in one topic, with its member count and its dead-letter topic. The message counts are left for the calling code to fill in.
 fn new_group_backlog(node: &Node, group: &GroupStats, topic: Option<&str>) -> ReaderBacklog {
     let mut reader = ReaderBacklog::new(
-        if is_share_group(group) { "share-group" } else { "group" },
+        if is_share_group(group) {
+            "share-group"
+        } else {
+            "group"
+        },
         &group.name,
         topic,
         RequiredPermission::Group,
@@ -296,8 +339,12 @@ fn new_group_backlog(node: &Node, group: &GroupStats, topic: Option<&str>) -> Re
 
     reader.backlog.consumers = Some(group.members);
     reader.backlog.warning = describe_subscription_mismatch(group).map(str::to_owned);
-    let configured_topic =
-        node.group_settings(&group.name).queue.dead_letter_topic.as_deref().map(str::to_owned);
+    let configured_topic = node
+        .group_settings(&group.name)
+        .queue
+        .dead_letter_topic
+        .as_deref()
+        .map(str::to_owned);
     let dead_letter_topic =
         configured_topic.unwrap_or_else(|| node.config().dead_letter_topic_of(&group.name));
     if node.image().topic(&dead_letter_topic).is_some() {
@@ -312,10 +359,17 @@ async fn share_group_backlog(
     image: &Image,
     subscription: Subscription<'_>,
 ) -> ReaderBacklog {
-    let Subscription { group, topic, positions } = subscription;
+    let Subscription {
+        group,
+        topic,
+        positions,
+    } = subscription;
     let mut reader = new_group_backlog(inspector.internal_client.node(), group, Some(topic));
     let stored_progress = positions.iter().filter_map(|position| {
-        Some(((topic.clone(), position.partition), (Offset(position.offset), position.lag?)))
+        Some((
+            (topic.clone(), position.partition),
+            (Offset(position.offset), position.lag?),
+        ))
     });
     let counting = inspector
         .internal_client
@@ -326,8 +380,12 @@ async fn share_group_backlog(
 
     let backlog = &mut reader.backlog;
     let is_complete = counts.len() == positions.len();
-    backlog.waiting =
-        is_complete.then(|| counts.values().map(|stats| stats.ready + stats.retrying).sum());
+    backlog.waiting = is_complete.then(|| {
+        counts
+            .values()
+            .map(|stats| stats.ready + stats.retrying)
+            .sum()
+    });
     backlog.in_flight = is_complete.then(|| counts.values().map(|stats| stats.acquired).sum());
     backlog.delayed = counts.values().map(|stats| stats.delayed).sum();
     backlog.estimated = counts.values().any(|stats| stats.is_estimate);
@@ -351,10 +409,12 @@ async fn delivery_status(
 ) -> DeliveryStatus {
     let mut status = delivery_status_by_progress(inspector, subscription, location).await;
     // An empty filter and `*` let every message pass.
-    let filters =
-        subscription.group.interests.filters.iter().filter(|(topic, text)| {
-            topic == subscription.topic && !matches!(text.trim(), "" | "*")
-        });
+    let filters = subscription
+        .group
+        .interests
+        .filters
+        .iter()
+        .filter(|(topic, text)| topic == subscription.topic && !matches!(text.trim(), "" | "*"));
 
     for (_, text) in filters.take(TRACED_FILTERS_MAX) {
         let separator = if status.detail.is_empty() { "" } else { "; " };
@@ -372,13 +432,21 @@ async fn delivery_status_by_progress(
     subscription: Subscription<'_>,
     location: &MessageLocation,
 ) -> DeliveryStatus {
-    let Subscription { group, topic, positions } = subscription;
+    let Subscription {
+        group,
+        topic,
+        positions,
+    } = subscription;
     let reader = new_group_backlog(inspector.internal_client.node(), group, Some(topic));
     if is_share_group(group) {
-        let status = inspector.delivery_status_in_queue(reader, &group.name, location).await;
+        let status = inspector
+            .delivery_status_in_queue(reader, &group.name, location)
+            .await;
         // A numeric holder is the token of a lease, which does not identify a consumer.
         return DeliveryStatus {
-            holder: status.holder.filter(|holder| holder.parse::<i64>().is_err()),
+            holder: status
+                .holder
+                .filter(|holder| holder.parse::<i64>().is_err()),
             ..status
         };
     }
@@ -396,9 +464,16 @@ async fn delivery_status_by_progress(
             "it has committed no offset in this partition",
         ),
         (Some(committed), Some(offset)) => {
-            let state =
-                if committed > offset { DeliveryState::Done } else { DeliveryState::Waiting };
-            DeliveryStatus::new(reader, state, &format!("it has committed offset {committed}"))
+            let state = if committed > offset {
+                DeliveryState::Done
+            } else {
+                DeliveryState::Waiting
+            };
+            DeliveryStatus::new(
+                reader,
+                state,
+                &format!("it has committed offset {committed}"),
+            )
         }
     }
 }

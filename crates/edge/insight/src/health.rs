@@ -45,13 +45,20 @@ pub struct Health {
 
 impl Health {
     fn new(mut findings: Findings, checks: Vec<&'static str>, passed: Vec<&'static str>) -> Health {
-        Health { status: findings.sort_and_get_status(), checks, passed, findings: findings.all }
+        Health {
+            status: findings.sort_and_get_status(),
+            checks,
+            passed,
+            findings: findings.all,
+        }
     }
 
     /// Builds the health report of a node that cannot assess its cluster, for example because it has lost the quorum. It lists only the `problems` that the node sees itself, and is always critical.
     #[must_use]
     pub fn from_node_problems(problems: Vec<broker::HealthProblem>) -> Health {
-        let findings = Findings { all: problems.into_iter().map(Finding::from).collect() };
+        let findings = Findings {
+            all: problems.into_iter().map(Finding::from).collect(),
+        };
         Health {
             status: "critical",
             ..Health::new(findings, vec![HEALTH_CHECKS[0].name], Vec::new())
@@ -68,7 +75,12 @@ pub async fn check(agent: &Agent) -> Result<Health> {
         return Ok(health);
     }
 
-    let Health { mut checks, mut passed, findings, .. } = health;
+    let Health {
+        mut checks,
+        mut passed,
+        findings,
+        ..
+    } = health;
     let mut findings = Findings { all: findings };
     let idle_queues = queues::find_idle_queues(agent).await;
     checks.push(QUEUES_CHECK);
@@ -91,7 +103,10 @@ pub async fn check_with_fresh_stats(agent: &Agent) -> Result<Health> {
 /// Runs the health checks, and returns the findings that keep records from being stored or read.
 pub async fn critical_findings(agent: &Agent) -> Result<Vec<Finding>> {
     let Health { findings, .. } = check_except_queues(agent).await?;
-    Ok(findings.into_iter().filter(|finding| finding.severity == Severity::Critical).collect())
+    Ok(findings
+        .into_iter()
+        .filter(|finding| finding.severity == Severity::Critical)
+        .collect())
 }
 
 /// Runs the health checks for this node's metrics, without asking other nodes. What only another node knows is in that node's metrics.
@@ -102,8 +117,11 @@ pub(crate) async fn local_findings(agent: &Agent, cluster_stats: &Survey) -> Vec
         return Health::from_node_problems(node_health.problems).findings;
     }
     let reports = [local::build_node_report(&agent.gateway().extension::<Inspector>()).await];
-    let (findings, _passed) =
-        run_checks(CheckInput { agent, cluster_stats, node_reports: &reports });
+    let (findings, _passed) = run_checks(CheckInput {
+        agent,
+        cluster_stats,
+        node_reports: &reports,
+    });
     findings.all
 }
 
@@ -121,7 +139,14 @@ async fn check_except_queues(agent: &Agent) -> Result<Health> {
         agent.gateway().stats_collector().cluster_stats(),
         local::collect_node_reports(agent)
     );
-    let (findings, passed) =
-        run_checks(CheckInput { agent, cluster_stats: &cluster_stats, node_reports: &reports });
-    Ok(Health::new(findings, HEALTH_CHECKS.map(|check| check.name).into(), passed))
+    let (findings, passed) = run_checks(CheckInput {
+        agent,
+        cluster_stats: &cluster_stats,
+        node_reports: &reports,
+    });
+    Ok(Health::new(
+        findings,
+        HEALTH_CHECKS.map(|check| check.name).into(),
+        passed,
+    ))
 }

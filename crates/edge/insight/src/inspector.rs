@@ -114,7 +114,10 @@ pub(crate) struct Cached<T> {
 
 impl<T> Default for Cached<T> {
     fn default() -> Cached<T> {
-        Cached { items: Arc::default(), expires_at: Duration::ZERO }
+        Cached {
+            items: Arc::default(),
+            expires_at: Duration::ZERO,
+        }
     }
 }
 
@@ -172,8 +175,10 @@ impl Inspector {
             if started_at >= cache.expires_at && !sender.is_closed() {
                 let backlogs = inspector.count_backlogs(scope).await;
                 let now = inspector.internal_client.router.now();
-                *cache =
-                    Cached { items: backlogs.into(), expires_at: cache_expiry(started_at, now) };
+                *cache = Cached {
+                    items: backlogs.into(),
+                    expires_at: cache_expiry(started_at, now),
+                };
                 if scope == ReaderScope::Metrics {
                     *inspector.last_metrics_backlogs.lock() = (cache.items.clone(), now);
                 }
@@ -205,7 +210,9 @@ impl Inspector {
         let protocols = self.protocols.read().clone();
         let include_all = scope == ReaderScope::All;
         let counting = Vec::from_iter(
-            protocols.iter().map(|protocol| protocol.reader_backlogs(self, include_all)),
+            protocols
+                .iter()
+                .map(|protocol| protocol.reader_backlogs(self, include_all)),
         );
         let mut readers = Vec::from_iter(join_all(counting).await.into_iter().flatten());
         let lags = self
@@ -217,10 +224,16 @@ impl Inspector {
                     .collect(),
             )
             .await;
-        for ReaderBacklog { backlog, first_unsettled_offsets: positions, .. } in &mut readers {
-            backlog.behind_transaction |= positions
-                .iter()
-                .any(|position| lags.get(position).is_some_and(|lag| lag.is_behind_transaction));
+        for ReaderBacklog {
+            backlog,
+            first_unsettled_offsets: positions,
+            ..
+        } in &mut readers
+        {
+            backlog.behind_transaction |= positions.iter().any(|position| {
+                lags.get(position)
+                    .is_some_and(|lag| lag.is_behind_transaction)
+            });
             let timestamps = std::mem::take(positions)
                 .into_iter()
                 .filter_map(|position| lags.get(&position)?.first_timestamp);
@@ -238,7 +251,9 @@ impl Inspector {
         self.internal_client.node().quorum.announced_image().await;
         let protocols = self.protocols.read().clone();
         let queries = Vec::from_iter(
-            protocols.iter().map(|protocol| protocol.delivery_statuses(self, location)),
+            protocols
+                .iter()
+                .map(|protocol| protocol.delivery_statuses(self, location)),
         );
         join_all(queries)
             .await
@@ -265,13 +280,20 @@ impl Inspector {
 
         let calls = by_leader.into_iter().map(|(leader, positions)| async move {
             let request = NodeRequest::Lags(positions.clone());
-            match self.internal_client.router.call_node(leader, &request, LEADER_WAIT).await {
+            match self
+                .internal_client
+                .router
+                .call_node(leader, &request, LEADER_WAIT)
+                .await
+            {
                 Ok(NodeResponse::Lags(lags)) => Vec::from_iter(positions.into_iter().zip(lags)),
                 _ => Vec::new(),
             }
         });
         let results = join_all(Vec::from_iter(calls)).await.into_iter().flatten();
-        results.filter_map(|(position, lag)| Some((position, lag?))).collect()
+        results
+            .filter_map(|(position, lag)| Some((position, lag?)))
+            .collect()
     }
 
     /// Asks the leader of a message's partition for the message's delivery state in the queue `name`, such as that of a share group. The result is labelled with `reader`.
@@ -295,7 +317,11 @@ impl Inspector {
 
         let request = NodeRequest::StatusInQueue(name.to_owned(), location.partition, offset);
         let reply = async {
-            self.internal_client.router.call_node(leader?, &request, LEADER_WAIT).await.ok()
+            self.internal_client
+                .router
+                .call_node(leader?, &request, LEADER_WAIT)
+                .await
+                .ok()
         }
         .await;
         let status = match reply {
@@ -321,9 +347,17 @@ impl Inspector {
         message_limit: usize,
         timeout: Duration,
     ) -> Option<ScanResult> {
-        let leader = progress.partition.in_image(&self.internal_client.node().image())?.leader?;
+        let leader = progress
+            .partition
+            .in_image(&self.internal_client.node().image())?
+            .leader?;
         let request = NodeRequest::ScanBacklog(Box::new(progress), message_limit);
-        match self.internal_client.router.call_node(leader, &request, timeout).await {
+        match self
+            .internal_client
+            .router
+            .call_node(leader, &request, timeout)
+            .await
+        {
             Ok(NodeResponse::Scanned(result)) => Some(result),
             _ => None,
         }
@@ -332,8 +366,15 @@ impl Inspector {
     /// Returns the partition if this node leads it.
     #[must_use]
     pub fn leader_partition(&self, id: PartitionId) -> Option<Arc<Partition>> {
-        let topic = self.internal_client.replicas.topic(TopicRef::Id(id.topic_id())).ok()?;
-        topic.leader_partition(id.number).ok().filter(|partition| partition.is_leader())
+        let topic = self
+            .internal_client
+            .replicas
+            .topic(TopicRef::Id(id.topic_id()))
+            .ok()?;
+        topic
+            .leader_partition(id.number)
+            .ok()
+            .filter(|partition| partition.is_leader())
     }
 
     /// Counts the messages after each position (a partition that this node leads, and an offset). An entry is `None` if the node does not lead its partition, or cannot read it.
@@ -401,7 +442,10 @@ impl Inspector {
         }
 
         let first_message = if from < high_watermark {
-            Some(self.find_first_message(id, &partition, from..high_watermark).await?)
+            Some(
+                self.find_first_message(id, &partition, from..high_watermark)
+                    .await?,
+            )
         } else {
             None
         };
@@ -441,8 +485,12 @@ impl Inspector {
             FirstMessage::Timestamp(_) => true,
             FirstMessage::NoneBefore(end) => end >= offsets.end && !partition.delays_delivery(),
         };
-        let cached_result =
-            self.first_message_cache.lock().get(&position).copied().filter(is_valid);
+        let cached_result = self
+            .first_message_cache
+            .lock()
+            .get(&position)
+            .copied()
+            .filter(is_valid);
         if cached_result.is_some() {
             return cached_result;
         }
@@ -453,8 +501,10 @@ impl Inspector {
             Isolation::Committed,
         );
         let window = reading.await.ok()?;
-        let first_message =
-            window.entries.first().map_or(FirstMessage::NoneBefore(window.offsets.end), |entry| {
+        let first_message = window
+            .entries
+            .first()
+            .map_or(FirstMessage::NoneBefore(window.offsets.end), |entry| {
                 FirstMessage::Timestamp(entry.timestamp.0)
             });
         let mut cache = self.first_message_cache.lock();

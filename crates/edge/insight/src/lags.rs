@@ -15,13 +15,22 @@ pub async fn count_messages(agent: &Agent, cursors: Vec<NamedCursor>) -> Vec<Opt
         let topic = image
             .topic(name)
             .filter(|_| agent.is_allowed(Action::Describe, Resource::topic(name)))?;
-        Some(ConsumerPosition { topic: topic.id, partition: *partition, offset: Offset(*offset) })
+        Some(ConsumerPosition {
+            topic: topic.id,
+            partition: *partition,
+            offset: Offset(*offset),
+        })
     };
     let resolved = Vec::from_iter(cursors.iter().map(resolve));
     let valid_cursors = Vec::from_iter(resolved.iter().flatten().copied());
 
-    let mut lags =
-        agent.gateway().internal_client().replicas.fetch_lags(&valid_cursors).await.into_iter();
+    let mut lags = agent
+        .gateway()
+        .internal_client()
+        .replicas
+        .fetch_lags(&valid_cursors)
+        .await
+        .into_iter();
     // `lags` has one entry for each valid cursor, in order.
     let next_count = |cursor: &Option<ConsumerPosition>| match cursor {
         Some(_) => lags.next().flatten().map(|lag| lag.messages),

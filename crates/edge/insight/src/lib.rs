@@ -44,7 +44,10 @@ pub use self::protocol::{
 /// Starts to serve the views for operators (backlogs, connections, traces, health) to other nodes and the command line, and registers their metrics. Call this before attaching the protocols.
 pub fn attach(gateway: &Gateway) {
     let inspector = Arc::new(Inspector::new(gateway));
-    gateway.internal_client().router.serve(&inspector, serving::handle_node_request);
+    gateway
+        .internal_client()
+        .router
+        .serve(&inspector, serving::handle_node_request);
     gateway.attach_extension(&inspector);
     register_protocol(gateway, Arc::new(groups::GroupInspection));
     gateway.register_admin_handler::<request::InsightRequest>();
@@ -53,5 +56,9 @@ pub fn attach(gateway: &Gateway) {
 
 /// Adds a protocol to all views.
 pub fn register_protocol(gateway: &Gateway, protocol: Arc<dyn Inspect>) {
-    gateway.extension_or_init(|| Inspector::new(gateway)).protocols.write().push(protocol);
+    gateway
+        .extension_or_init(|| Inspector::new(gateway))
+        .protocols
+        .write()
+        .push(protocol);
 }

@@ -54,8 +54,11 @@ pub async fn scrape(agent: &Agent, view: ScrapeView) -> Result<Scrape> {
             .into_iter()
             .map(|reader| reader.backlog);
         let now_ms = inspector.internal_client.now_ms();
-        scrape.collected =
-            Some(Box::new(InsightMetrics { backlogs: backlogs.collect(), findings, now_ms }));
+        scrape.collected = Some(Box::new(InsightMetrics {
+            backlogs: backlogs.collect(),
+            findings,
+            now_ms,
+        }));
     }
     Ok(scrape)
 }
@@ -66,7 +69,9 @@ fn insight_metrics(scrape: &Scrape) -> Option<&InsightMetrics> {
 
 /// Adds one sample for each kind of health finding, with the number of its warnings and critical findings.
 fn sample_problems(scrape: &Scrape, out: &mut Samples<'_>) {
-    let findings = insight_metrics(scrape).into_iter().flat_map(|metrics| &metrics.findings);
+    let findings = insight_metrics(scrape)
+        .into_iter()
+        .flat_map(|metrics| &metrics.findings);
     let mut counts = BTreeMap::<_, u64>::new();
     for finding in findings.filter(|finding| finding.severity != Severity::Info) {
         *counts.entry(&*finding.id).or_default() += 1;
@@ -82,10 +87,24 @@ fn sample_backlogs(
     out: &mut Samples<'_>,
     value_of: fn(&Backlog, i64) -> Option<i64>,
 ) {
-    let Some(InsightMetrics { backlogs, now_ms, .. }) = insight_metrics(scrape) else { return };
+    let Some(InsightMetrics {
+        backlogs, now_ms, ..
+    }) = insight_metrics(scrape)
+    else {
+        return;
+    };
     for backlog in backlogs {
-        let Some(value) = value_of(backlog, *now_ms) else { continue };
+        let Some(value) = value_of(backlog, *now_ms) else {
+            continue;
+        };
         let topic = backlog.topic.as_deref().unwrap_or_default();
-        out.add(&[("kind", &backlog.kind), ("reader", &backlog.reader), ("topic", topic)], value);
+        out.add(
+            &[
+                ("kind", &backlog.kind),
+                ("reader", &backlog.reader),
+                ("topic", topic),
+            ],
+            value,
+        );
     }
 }

@@ -140,7 +140,11 @@ pub struct Dropped {
 
 /// One page of a view.
 #[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "http", derive(schemars::JsonSchema), schemars(rename = "{T}Listing"))]
+#[cfg_attr(
+    feature = "http",
+    derive(schemars::JsonSchema),
+    schemars(rename = "{T}Listing")
+)]
 pub struct Listing<T> {
     /// The rows.
     pub items: Vec<T>,
@@ -169,7 +173,12 @@ impl<T> Listing<T> {
         let total = rows.len();
         let as_of = agent.gateway().env().clock.wall_ms();
         let items = rows.into_iter().skip(page.start).take(page.len()).collect();
-        Listing { items, total, as_of, missing_nodes }
+        Listing {
+            items,
+            total,
+            as_of,
+            missing_nodes,
+        }
     }
 }
 
@@ -201,10 +210,21 @@ pub(crate) async fn call_all_nodes_with_timeout(
         if !is_up {
             return (node.id, None);
         }
-        (node.id, gateway.internal_client().router.call_node(node.id, request, timeout).await.ok())
+        (
+            node.id,
+            gateway
+                .internal_client()
+                .router
+                .call_node(node.id, request, timeout)
+                .await
+                .ok(),
+        )
     });
 
-    let mut responses = NodeResponses { by_node: Vec::new(), missing_nodes: Vec::new() };
+    let mut responses = NodeResponses {
+        by_node: Vec::new(),
+        missing_nodes: Vec::new(),
+    };
     for (node, response) in join_all(Vec::from_iter(calls)).await {
         match response {
             Some(response) => responses.by_node.push((node, response)),
@@ -216,7 +236,10 @@ pub(crate) async fn call_all_nodes_with_timeout(
 
 /// The user name in a principal.
 pub(crate) fn user_name_of(principal: &str) -> String {
-    principal.strip_prefix("User:").unwrap_or(principal).to_owned()
+    principal
+        .strip_prefix("User:")
+        .unwrap_or(principal)
+        .to_owned()
 }
 
 #[cfg(test)]
@@ -226,10 +249,16 @@ mod tests {
     #[test]
     fn a_page_has_rows_and_ends_within_the_limit() {
         assert_eq!(page_range(20, None).ok(), Some(20..120));
-        assert_eq!(page_range(ROWS_MAX - 1, Some(1)).ok(), Some(ROWS_MAX - 1..ROWS_MAX));
+        assert_eq!(
+            page_range(ROWS_MAX - 1, Some(1)).ok(),
+            Some(ROWS_MAX - 1..ROWS_MAX)
+        );
 
         for (offset, limit) in [(0, 0), (ROWS_MAX, 1), (1, usize::MAX), (usize::MAX, 1)] {
-            assert!(page_range(offset, Some(limit)).is_err(), "{limit} rows from {offset}");
+            assert!(
+                page_range(offset, Some(limit)).is_err(),
+                "{limit} rows from {offset}"
+            );
         }
     }
 }

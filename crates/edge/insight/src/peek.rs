@@ -30,12 +30,18 @@ pub struct ViewQuery {
 pub async fn list(agent: &Agent, query: ViewQuery) -> Result<Listing<Unsettled>> {
     let limit = query.limit.unwrap_or(PEEKED_MAX).clamp(1, PEEKED_MAX);
     let responses = call_all_nodes(agent, &NodeRequest::ReaderProgress(query.reader.clone())).await;
-    let all_progress = responses.by_node.into_iter().flat_map(|(_, reply)| match reply {
-        NodeResponse::ReaderProgress(node_progress) => node_progress,
-        _ => Vec::new(),
-    });
+    let all_progress = responses
+        .by_node
+        .into_iter()
+        .flat_map(|(_, reply)| match reply {
+            NodeResponse::ReaderProgress(node_progress) => node_progress,
+            _ => Vec::new(),
+        });
     let matching = Vec::from_iter(all_progress.filter(|ReaderProgress { reader, .. }| {
-        query.kind.as_ref().is_none_or(|kind| *kind == reader.backlog.kind)
+        query
+            .kind
+            .as_ref()
+            .is_none_or(|kind| *kind == reader.backlog.kind)
             && (query.topic.is_none() || query.topic == reader.backlog.topic)
             && reader.is_visible_to(agent)
     }));
@@ -43,7 +49,10 @@ pub async fn list(agent: &Agent, query: ViewQuery) -> Result<Listing<Unsettled>>
         !matching.is_empty(),
         format_args!("No reader '{}' has a backlog in a topic.", query.reader),
     )?;
-    for topic in matching.iter().filter_map(|progress| progress.reader.backlog.topic.as_deref()) {
+    for topic in matching
+        .iter()
+        .filter_map(|progress| progress.reader.backlog.topic.as_deref())
+    {
         agent.require(Action::Read, Resource::topic(topic))?;
     }
 
@@ -54,7 +63,9 @@ pub async fn list(agent: &Agent, query: ViewQuery) -> Result<Listing<Unsettled>>
     let inspector = &inspector;
     let deadline = router.now() + agent.wait_for_quota(QuotaKind::Fetch, SEARCH_TIME).await?;
     let scans = matching.into_iter().map(|progress| async move {
-        inspector.scan_backlog(progress, limit, deadline.checked_sub(router.now())?).await
+        inspector
+            .scan_backlog(progress, limit, deadline.checked_sub(router.now())?)
+            .await
     });
 
     let mut scans = stream::iter(Vec::from_iter(scans)).buffer_unordered(AT_ONCE);
@@ -62,12 +73,19 @@ pub async fn list(agent: &Agent, query: ViewQuery) -> Result<Listing<Unsettled>>
         let scan = scan.ok_or_else(|| gateway::unavailable("A leader does not answer."))?;
         agent.charge_quota(
             QuotaKind::Fetch,
-            scan.messages.iter().flat_map(|message| &message.value).map(String::len).sum(),
+            scan.messages
+                .iter()
+                .flat_map(|message| &message.value)
+                .map(String::len)
+                .sum(),
         );
         total += usize::try_from(scan.waiting + scan.in_flight).unwrap_or(0);
         messages.extend(scan.messages);
         messages.sort_by_key(|message| (message.time, message.partition, message.offset));
         messages.truncate(limit);
     }
-    Ok(Listing { total, ..Listing::paginate(agent, messages, 0..limit, responses.missing_nodes) })
+    Ok(Listing {
+        total,
+        ..Listing::paginate(agent, messages, 0..limit, responses.missing_nodes)
+    })
 }

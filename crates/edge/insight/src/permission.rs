@@ -27,7 +27,9 @@ pub fn explain_permission(agent: &Agent, query: &PermissionQuery) -> Result<Perm
     }
 
     let protocols = gateway.extension::<Inspector>().protocols.read().clone();
-    if let Some(decision) = protocols.iter().find_map(|protocol| protocol.authorize(gateway, query))
+    if let Some(decision) = protocols
+        .iter()
+        .find_map(|protocol| protocol.authorize(gateway, query))
     {
         return Ok(decision);
     }
@@ -38,7 +40,10 @@ pub fn explain_permission(agent: &Agent, query: &PermissionQuery) -> Result<Perm
         .mqtt_filter()
         .or(resource.nats_filter())
         .or(query.strip_topic_prefix(AMQP_ACL_PREFIX));
-    Kind::Invalid.ensure(protocol_resource.is_none(), "This build lacks that protocol.")?;
+    Kind::Invalid.ensure(
+        protocol_resource.is_none(),
+        "This build lacks that protocol.",
+    )?;
 
     let guard = gateway.guard();
     if let Some(subject) = query.strip_topic_prefix(SCHEMA_ACL_PREFIX) {
@@ -50,7 +55,9 @@ pub fn explain_permission(agent: &Agent, query: &PermissionQuery) -> Result<Perm
         && query.kind == ResourceKind::Topic
         && broker::is_internal(&query.name)
     {
-        return Ok(PermissionDecision::denied("only the broker writes to an internal topic"));
+        return Ok(PermissionDecision::denied(
+            "only the broker writes to an internal topic",
+        ));
     }
 
     let mut decision = PermissionDecision::from(guard.explain(
@@ -65,11 +72,22 @@ pub fn explain_permission(agent: &Agent, query: &PermissionQuery) -> Result<Perm
         && is_read
         && guard.needs_dead_letter_filter(query.principal_and_address(), &query.name)
     {
-        let reason = format!("but some dead letters are hidden, because of {}", decision.reason);
-        return Ok(PermissionDecision { allowed: true, reason });
+        let reason = format!(
+            "but some dead letters are hidden, because of {}",
+            decision.reason
+        );
+        return Ok(PermissionDecision {
+            allowed: true,
+            reason,
+        });
     }
 
-    let has_amqp_patterns = guard.policy().acls().amqp_acls_of(&query.principal).next().is_some();
+    let has_amqp_patterns = guard
+        .policy()
+        .acls()
+        .amqp_acls_of(&query.principal)
+        .next()
+        .is_some();
     if !decision.allowed && has_amqp_patterns && query.kind == ResourceKind::Topic {
         decision.reason += "; the user's patterns count only for AMQP and STOMP, so test them with amqp:VHOST/NAME";
     }

@@ -92,8 +92,18 @@ impl ReaderBacklog {
         let kind = kind.to_owned();
         let reader = name.to_owned();
         let topic = topic.map(str::to_owned);
-        let backlog = Backlog { kind, reader, topic, waiting: Some(0), ..Backlog::default() };
-        ReaderBacklog { backlog, required_permission, ..ReaderBacklog::default() }
+        let backlog = Backlog {
+            kind,
+            reader,
+            topic,
+            waiting: Some(0),
+            ..Backlog::default()
+        };
+        ReaderBacklog {
+            backlog,
+            required_permission,
+            ..ReaderBacklog::default()
+        }
     }
 
     /// Whether the caller may describe this reader and its topic.
@@ -236,9 +246,11 @@ impl DeliveryStatus {
         };
         let (state, holder, detail) = match open_state {
             queues::InFlightState::Ready => (DeliveryState::Waiting, None, ""),
-            queues::InFlightState::Blocked => {
-                (DeliveryState::Waiting, None, "behind an earlier message of its key")
-            }
+            queues::InFlightState::Blocked => (
+                DeliveryState::Waiting,
+                None,
+                "behind an earlier message of its key",
+            ),
             queues::InFlightState::Retrying => {
                 (DeliveryState::Waiting, None, "for its next attempt")
             }
@@ -279,7 +291,11 @@ pub struct Question {
 
 /// One possible destination of a message.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "http", derive(schemars::JsonSchema), schemars(rename = "RouteStep"))]
+#[cfg_attr(
+    feature = "http",
+    derive(schemars::JsonSchema),
+    schemars(rename = "RouteStep")
+)]
 pub struct RouteStep {
     /// `topic`, `exchange`, `subscriber`, `service`, or one of the kinds of backlog.
     pub kind: String,
@@ -304,7 +320,11 @@ impl RouteOutcome {
     /// Returns `Receives` if `condition` holds, and `Misses` otherwise.
     #[must_use]
     pub fn receives_if(condition: bool) -> RouteOutcome {
-        if condition { RouteOutcome::Receives } else { RouteOutcome::Misses }
+        if condition {
+            RouteOutcome::Receives
+        } else {
+            RouteOutcome::Misses
+        }
     }
 }
 

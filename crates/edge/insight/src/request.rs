@@ -96,7 +96,9 @@ impl AdminRequest for InsightRequest {
                 encode_response(&health::check(&agent).await.map(|health| health.findings))
             }
             InsightRequest::FreshFindings => encode_response(
-                &health::check_with_fresh_stats(&agent).await.map(|health| health.findings),
+                &health::check_with_fresh_stats(&agent)
+                    .await
+                    .map(|health| health.findings),
             ),
             InsightRequest::CanStop(node) => encode_response(&health::can_stop(&agent, node).await),
             InsightRequest::ReserveStop(node) => {

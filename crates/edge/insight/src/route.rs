@@ -18,12 +18,22 @@ use crate::trace::collect_delivery_statuses;
 #[env::boxed]
 pub async fn explain(agent: &Agent, mut query: Question) -> Result<Listing<RouteStep>> {
     query.protocol.make_ascii_lowercase();
-    let protocols = agent.gateway().extension::<Inspector>().protocols.read().clone();
-    let plan = protocols.iter().find_map(|protocol| protocol.plan_route(agent, &query));
+    let protocols = agent
+        .gateway()
+        .extension::<Inspector>()
+        .protocols
+        .read()
+        .clone();
+    let plan = protocols
+        .iter()
+        .find_map(|protocol| protocol.plan_route(agent, &query));
     let unknown_protocol = || {
         Kind::Invalid.error("The protocols are kafka, rocketmq, http, amqp, stomp, mqtt and nats, as far as this build has them.")
     };
-    let RoutePlan { mut steps, mut topics } = plan.ok_or_else(unknown_protocol)??;
+    let RoutePlan {
+        mut steps,
+        mut topics,
+    } = plan.ok_or_else(unknown_protocol)??;
     topics.retain(|(name, _)| agent.is_allowed(Action::Describe, Resource::topic(name)));
 
     // The limit on the readers that are reported for one message also bounds the topics that are examined.
@@ -79,13 +89,18 @@ async fn explain_topic_route(
         );
     };
 
-    let partition_index =
-        key.as_ref().map(|key| client::partition_for_key(key, topic.partitions.len()));
+    let partition_index = key
+        .as_ref()
+        .map(|key| client::partition_for_key(key, topic.partitions.len()));
     let (is_stored, reason) = match partition_index {
-        Some(index) => match topic.partition(index).and_then(|partition| partition.leader) {
-            Some(leader) => {
-                (true, format!("partition {index} on node {leader}, by murmur2 of the key"))
-            }
+        Some(index) => match topic
+            .partition(index)
+            .and_then(|partition| partition.leader)
+        {
+            Some(leader) => (
+                true,
+                format!("partition {index} on node {leader}, by murmur2 of the key"),
+            ),
             None => (false, format!("partition {index} has no leader")),
         },
         None => (true, "any partition".to_owned()),
@@ -121,20 +136,30 @@ async fn explain_topic_route(
         }
     }
 
-    let steps = statuses.into_iter().map(|DeliveryStatus { reader, state, detail, .. }| {
-        let reason = match (&*detail, reader.backlog.consumers) {
-            ("", Some(0)) => "it reads the topic, and has no consumer now",
-            ("", _) => "it reads the topic",
-            (detail, _) => detail,
-        };
-        RouteStep::new(
-            &reader.backlog.kind,
-            &reader.backlog.reader,
-            RouteOutcome::receives_if(state != DeliveryState::Skipped),
-            reason,
-        )
-    });
-    (std::iter::once(topic_step).chain(steps).collect(), missing_nodes)
+    let steps = statuses.into_iter().map(
+        |DeliveryStatus {
+             reader,
+             state,
+             detail,
+             ..
+         }| {
+            let reason = match (&*detail, reader.backlog.consumers) {
+                ("", Some(0)) => "it reads the topic, and has no consumer now",
+                ("", _) => "it reads the topic",
+                (detail, _) => detail,
+            };
+            RouteStep::new(
+                &reader.backlog.kind,
+                &reader.backlog.reader,
+                RouteOutcome::receives_if(state != DeliveryState::Skipped),
+                reason,
+            )
+        },
+    );
+    (
+        std::iter::once(topic_step).chain(steps).collect(),
+        missing_nodes,
+    )
 }
 
 /// Whether a subscription filter was probably meant to match a topic or subject `name`, but has a typo: their first levels differ at most in case, a leading separator, or a last letter.
@@ -159,7 +184,13 @@ mod tests {
 
     #[test]
     fn a_filter_with_a_typing_error_is_near_its_name() {
-        for filter in ["sensors/#", "Sensors/#", "/sensors/#", "sensor/#", " sensors/+"] {
+        for filter in [
+            "sensors/#",
+            "Sensors/#",
+            "/sensors/#",
+            "sensor/#",
+            " sensors/+",
+        ] {
             assert!(is_near_miss(filter, "sensors/hall", '/'), "{filter}");
         }
         for filter in ["senso/#", "orders/hall", "#"] {

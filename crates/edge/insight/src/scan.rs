@@ -25,8 +25,11 @@ pub(crate) async fn scan_backlog(
     let partition = inspector
         .leader_partition(progress.partition)
         .ok_or_else(|| unavailable("the partition has another leader"))?;
-    let record_filter =
-        inspector.protocols.read().iter().find_map(|protocol| protocol.record_filter(progress));
+    let record_filter = inspector
+        .protocols
+        .read()
+        .iter()
+        .find_map(|protocol| protocol.record_filter(progress));
     let unsettled = unsettled_offsets(inspector, progress).await?;
     let mut from = unsettled.start().max(partition.log_start());
     let end = partition.last_stable_offset();
@@ -44,10 +47,14 @@ pub(crate) async fn scan_backlog(
             .await?;
         for entry in &window.entries {
             let record = entry.record();
-            let record_state = unsettled
-                .delivery_state(entry.offset)
-                .filter(|_| record_filter.as_ref().is_none_or(|matches| matches(&record)));
-            let Some((state, delivery_count)) = record_state else { continue };
+            let record_state = unsettled.delivery_state(entry.offset).filter(|_| {
+                record_filter
+                    .as_ref()
+                    .is_none_or(|matches| matches(&record))
+            });
+            let Some((state, delivery_count)) = record_state else {
+                continue;
+            };
             let is_in_flight = matches!(state, InFlightState::Held(_));
             if is_in_flight {
                 result.in_flight += 1;
@@ -77,9 +84,13 @@ pub(crate) async fn scan_backlog(
 
         // Skip the settled offsets between two runs of open ones.
         let next = window.offsets.end.max(from.next());
-        let next_run = unsettled.in_flight.partition_point(|(offsets, ..)| offsets.end <= next);
-        let next_open =
-            unsettled.in_flight.get(next_run).map_or(unsettled.end, |(offsets, ..)| offsets.start);
+        let next_run = unsettled
+            .in_flight
+            .partition_point(|(offsets, ..)| offsets.end <= next);
+        let next_open = unsettled
+            .in_flight
+            .get(next_run)
+            .map_or(unsettled.end, |(offsets, ..)| offsets.start);
         from = next.max(next_open);
         bytes_read += window.retained_bytes.max(BYTES_PER_READ_MIN);
         tokio::task::consume_budget().await;
@@ -94,11 +105,18 @@ pub(crate) async fn scan_backlog(
 /// The offsets that a reader (a group, queue or session) has not settled in a partition. A queue knows them itself. For a reader with a plain offset, they are those in flight, and all from that offset on.
 async fn unsettled_offsets(
     inspector: &Inspector,
-    ReaderProgress { partition, progress, .. }: &ReaderProgress,
+    ReaderProgress {
+        partition,
+        progress,
+        ..
+    }: &ReaderProgress,
 ) -> Result<InFlightSnapshot> {
     match progress {
         Progress::Queue(name) => {
-            let id = QueueId { topic: partition.topic, partition: partition.number };
+            let id = QueueId {
+                topic: partition.topic,
+                partition: partition.number,
+            };
             inspector
                 .internal_client
                 .drivers
@@ -114,7 +132,10 @@ async fn unsettled_offsets(
             let open = in_flight
                 .into_iter()
                 .map(|offset| (offset..offset.next(), 0, InFlightState::Held("".into())));
-            Ok(InFlightSnapshot { end: Offset(*end), in_flight: open.collect() })
+            Ok(InFlightSnapshot {
+                end: Offset(*end),
+                in_flight: open.collect(),
+            })
         }
     }
 }

@@ -70,7 +70,9 @@ pub(crate) async fn handle_node_request(
         NodeRequest::ReaderProgress(name) => {
             let protocols = inspector.protocols.read().clone();
             let queries = Vec::from_iter(
-                protocols.iter().map(|protocol| protocol.reader_progress(&inspector, &name)),
+                protocols
+                    .iter()
+                    .map(|protocol| protocol.reader_progress(&inspector, &name)),
             );
             NodeResponse::ReaderProgress(futures_util::future::join_all(queries).await.concat())
         }
@@ -78,7 +80,10 @@ pub(crate) async fn handle_node_request(
             crate::scan::scan_backlog(&inspector, &progress, message_limit).await?,
         ),
         NodeRequest::StatusInQueue(name, id, offset) => {
-            let queue = QueueId { topic: id.topic, partition: id.number };
+            let queue = QueueId {
+                topic: id.topic,
+                partition: id.number,
+            };
             let offset = Offset(offset);
             let excerpt = inspector
                 .internal_client
@@ -114,8 +119,11 @@ async fn report_connections(inspector: &Inspector, filter: &ConnectionFilter) ->
     }
 
     let started_at = inspector.internal_client.router.now();
-    let mut measured =
-        Vec::from_iter(connections.iter().map(|connection| (connection, connection.traffic())));
+    let mut measured = Vec::from_iter(
+        connections
+            .iter()
+            .map(|connection| (connection, connection.traffic())),
+    );
     if !connections.is_empty() {
         sleep(RATE_TIME).await;
     }
@@ -136,29 +144,37 @@ async fn report_connections(inspector: &Inspector, filter: &ConnectionFilter) ->
         measured.sort_by_key(|(_, [received, sent])| Reverse(received + sent));
     }
 
-    let rows = measured.into_iter().take(filter.limit).map(|(connection, rates)| {
-        let ClientDetails { user, client_id: client, vhost: host, reads, writes } =
-            connection.client_details();
-        let [reads, writes] = [reads, writes].map(|resources| {
-            resources
-                .into_iter()
-                .map(|resource| (resource.name.into(), resource.is_topic))
-                .collect()
+    let rows = measured
+        .into_iter()
+        .take(filter.limit)
+        .map(|(connection, rates)| {
+            let ClientDetails {
+                user,
+                client_id: client,
+                vhost: host,
+                reads,
+                writes,
+            } = connection.client_details();
+            let [reads, writes] = [reads, writes].map(|resources| {
+                resources
+                    .into_iter()
+                    .map(|resource| (resource.name.into(), resource.is_topic))
+                    .collect()
+            });
+            ConnectionReport {
+                connection_id: connection.id,
+                protocol: connection.protocol.to_owned(),
+                peer: connection.peer,
+                since_ms: connection.opened_ms,
+                principal: user.as_deref().map(str::to_owned),
+                client_id: client.as_deref().map(str::to_owned),
+                vhost: host.as_deref().map(str::to_owned),
+                traffic: connection.traffic(),
+                rates,
+                reads,
+                writes,
+            }
         });
-        ConnectionReport {
-            connection_id: connection.id,
-            protocol: connection.protocol.to_owned(),
-            peer: connection.peer,
-            since_ms: connection.opened_ms,
-            principal: user.as_deref().map(str::to_owned),
-            client_id: client.as_deref().map(str::to_owned),
-            vhost: host.as_deref().map(str::to_owned),
-            traffic: connection.traffic(),
-            rates,
-            reads,
-            writes,
-        }
-    });
 
     // A proxy's connection may have got another user during the sleep, so the principal is checked again.
     let has_requested_user = |report: &ConnectionReport| {
@@ -170,15 +186,25 @@ async fn report_connections(inspector: &Inspector, filter: &ConnectionFilter) ->
 impl ConnectionFilter {
     /// Whether a connection of `node` has the requested protocol and user, and contains the search text in its client id or address, or has it as its id.
     fn matches(&self, node: NodeId, connection: &Connection) -> bool {
-        if self.protocol.as_ref().is_some_and(|protocol| protocol != connection.protocol) {
+        if self
+            .protocol
+            .as_ref()
+            .is_some_and(|protocol| protocol != connection.protocol)
+        {
             return false;
         }
         if self.principal.is_none() && self.search_text.is_empty() {
             return true;
         }
 
-        let ClientDetails { user, client_id: client, .. } = connection.client_details();
-        self.principal.as_deref().is_none_or(|principal| user.as_deref() == Some(principal))
+        let ClientDetails {
+            user,
+            client_id: client,
+            ..
+        } = connection.client_details();
+        self.principal
+            .as_deref()
+            .is_none_or(|principal| user.as_deref() == Some(principal))
             && (client
                 .is_some_and(|client_id| client_id.to_lowercase().contains(&self.search_text))
                 || connection.peer.to_string().contains(&self.search_text)
@@ -196,8 +222,13 @@ fn to_drop_row(inspector: &Inspector, entry: activity::drops::DropEntry) -> Drop
         reason: entry.reason.to_owned(),
         count: entry.count,
         topic: entry.topic.map(Into::into),
-        partition: entry.partition_offsets.as_ref().map(|(partition, _)| *partition),
-        offsets: entry.partition_offsets.map(|(_, offsets)| [offsets.start, offsets.end - 1]),
+        partition: entry
+            .partition_offsets
+            .as_ref()
+            .map(|(partition, _)| *partition),
+        offsets: entry
+            .partition_offsets
+            .map(|(_, offsets)| [offsets.start, offsets.end - 1]),
         user: entry.user.as_deref().map(user_name_of),
         client: entry.client_id.as_deref().map(str::to_owned),
         address: entry.peer.map(|peer| peer.to_string()),

@@ -42,7 +42,9 @@ mod as_base64 {
     pub(super) fn deserialize<'a, D: Deserializer<'a>>(
         deserializer: D,
     ) -> Result<Vec<u8>, D::Error> {
-        BASE64_STANDARD.decode(String::deserialize(deserializer)?).map_err(serde::de::Error::custom)
+        BASE64_STANDARD
+            .decode(String::deserialize(deserializer)?)
+            .map_err(serde::de::Error::custom)
     }
 }
 
@@ -97,9 +99,12 @@ pub async fn open(
     let gateway = agent.gateway();
     let (sender, requests_rx) = mpsc::channel(1);
     let subscriptions = gateway.extension_or_init(Subscriptions::default);
-    let slot = subscriptions.slots.take(agent.caller(), 1, SUBSCRIPTIONS_MAX).ok_or_else(|| {
-        Kind::Busy.error("Too many commands subscribe at this node, or too many of this user.")
-    })?;
+    let slot = subscriptions
+        .slots
+        .take(agent.caller(), 1, SUBSCRIPTIONS_MAX)
+        .ok_or_else(|| {
+            Kind::Busy.error("Too many commands subscribe at this node, or too many of this user.")
+        })?;
 
     let mut subscriber: Box<dyn Subscriber> = Box::new(subscribing.await?);
     let token = random_text(gateway.env());
@@ -149,9 +154,13 @@ async fn serve_subscription(
             subscriber.settle();
         }
 
-        let NextAction::Take(max_count) = action else { return Some(reply) };
+        let NextAction::Take(max_count) = action else {
+            return Some(reply);
+        };
         let receiving = subscriber.next_messages(max_count.clamp(1, RECEIVED_MAX));
-        let messages = timeout(RECEIVE_WAIT, receiving).await.unwrap_or(Ok(Vec::new()));
+        let messages = timeout(RECEIVE_WAIT, receiving)
+            .await
+            .unwrap_or(Ok(Vec::new()));
         let has_failed = messages.is_err();
         if reply.send(messages).is_err() || has_failed {
             return None;
@@ -167,8 +176,13 @@ pub async fn receive(
 ) -> Result<Vec<ReceivedMessage>> {
     let key = (agent.caller().principal().to_owned(), token);
     let (reply, response) = oneshot::channel();
-    let sender =
-        agent.gateway().extension_or_init(Subscriptions::default).senders.lock().get(&key).cloned();
+    let sender = agent
+        .gateway()
+        .extension_or_init(Subscriptions::default)
+        .senders
+        .lock()
+        .get(&key)
+        .cloned();
     let call = async {
         sender?.send((action, reply)).await.ok()?;
         response.await.ok()

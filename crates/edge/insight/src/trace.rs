@@ -47,7 +47,11 @@ pub struct Trace {
 
 /// A stored message, or its state in one group, queue or session.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "http", derive(schemars::JsonSchema), schemars(rename = "TraceEvent"))]
+#[cfg_attr(
+    feature = "http",
+    derive(schemars::JsonSchema),
+    schemars(rename = "TraceEvent")
+)]
 pub struct TraceEvent {
     /// The timestamp of the record, or the time of a drop.
     pub time: Option<i64>,
@@ -104,7 +108,10 @@ pub async fn trace_message(agent: &Agent, query: ViewQuery) -> Result<Trace> {
     let lookups = matches
         .iter()
         .map(|(topic, message)| collect_delivery_statuses(agent, location_of(topic, message)));
-    let results: Vec<_> = stream::iter(Vec::from_iter(lookups)).buffered(AT_ONCE).collect().await;
+    let results: Vec<_> = stream::iter(Vec::from_iter(lookups))
+        .buffered(AT_ONCE)
+        .collect()
+        .await;
 
     // A message that a reader is done with may have become a dead letter, or been dropped.
     let dead_letter_topics: BTreeSet<_> = results
@@ -122,8 +129,11 @@ pub async fn trace_message(agent: &Agent, query: ViewQuery) -> Result<Trace> {
     let complete = has_read_dead_letters && complete;
     let (drops, unresponsive_nodes) = drops::collect_visible_drops(agent).await;
 
-    let missing =
-        results.iter().flat_map(|(_, missing)| missing).copied().chain(unresponsive_nodes);
+    let missing = results
+        .iter()
+        .flat_map(|(_, missing)| missing)
+        .copied()
+        .chain(unresponsive_nodes);
     let missing_nodes = BTreeSet::from_iter(missing).into_iter().collect();
 
     let mut items = Vec::new();
@@ -140,7 +150,11 @@ pub async fn trace_message(agent: &Agent, query: ViewQuery) -> Result<Trace> {
             .map(|dead_letter| dead_letter.source)
             .filter(|source| agent.is_allowed(Action::Describe, Resource::topic(&source.topic)));
         let detail = match source {
-            Some(SourcePosition { topic, partition, offset }) => {
+            Some(SourcePosition {
+                topic,
+                partition,
+                offset,
+            }) => {
                 let reason = messages::header_text(
                     &message.entry().record(),
                     &format!("{ERROR_HEADER_PREFIX}message"),
@@ -154,14 +168,22 @@ pub async fn trace_message(agent: &Agent, query: ViewQuery) -> Result<Trace> {
             None if statuses.is_empty() => "no reader that you may see is known".to_owned(),
             None => String::new(),
         };
-        items.push(TraceEvent { event: "stored".to_owned(), detail, ..base_event.clone() });
+        items.push(TraceEvent {
+            event: "stored".to_owned(),
+            detail,
+            ..base_event.clone()
+        });
         items.extend(
             statuses
                 .into_iter()
                 .map(|status| reader_event(&base_event, status, &dead_letters, &drops)),
         );
     }
-    Ok(Trace { items, complete, missing_nodes })
+    Ok(Trace {
+        items,
+        complete,
+        missing_nodes,
+    })
 }
 
 /// Describes a stored message for a query about its delivery state. MQTT sessions also need its key and its QoS for that.
@@ -197,7 +219,12 @@ async fn search_messages(
                     && ![LEDGER_TOPIC, broker::access::TRACE_TOPIC].contains(&&*topic.name)
                     && agent.is_allowed(Action::Read, Resource::topic(&topic.name))
             };
-            gateway.image().topics().filter(is_searched).cloned().collect()
+            gateway
+                .image()
+                .topics()
+                .filter(is_searched)
+                .cloned()
+                .collect()
         }
     };
 
@@ -206,7 +233,10 @@ async fn search_messages(
     let deadline = router.now() + SEARCH_TIME;
     let searches = topics.into_iter().map(|topic| async move {
         let time_left = deadline.checked_sub(router.now())?;
-        Some((agent.search(&topic, search_query, time_left).await.ok()?, topic))
+        Some((
+            agent.search(&topic, search_query, time_left).await.ok()?,
+            topic,
+        ))
     });
 
     let mut searches = stream::iter(Vec::from_iter(searches)).buffer_unordered(AT_ONCE);
@@ -220,7 +250,12 @@ async fn search_messages(
         };
         is_complete &= result.is_complete;
 
-        matches.extend(result.messages.into_iter().map(|message| (topic.clone(), message)));
+        matches.extend(
+            result
+                .messages
+                .into_iter()
+                .map(|message| (topic.clone(), message)),
+        );
         // Newest first. With equal timestamps, a dead letter counts as newer than its original.
         matches.sort_by_key(|(_, message)| {
             let is_dead_letter = parse_dead_letter("", message).is_some();
@@ -240,13 +275,19 @@ pub(crate) async fn collect_delivery_statuses(
     location: MessageLocation,
 ) -> (Vec<DeliveryStatus>, Vec<i32>) {
     let responses = call_all_nodes(agent, &NodeRequest::DeliveryStatuses(location)).await;
-    let statuses = responses.by_node.into_iter().flat_map(|(_, reply)| match reply {
-        NodeResponse::DeliveryStatuses(node_statuses) => node_statuses,
-        _ => Vec::new(),
-    });
+    let statuses = responses
+        .by_node
+        .into_iter()
+        .flat_map(|(_, reply)| match reply {
+            NodeResponse::DeliveryStatuses(node_statuses) => node_statuses,
+            _ => Vec::new(),
+        });
     let mut statuses = Vec::from_iter(statuses.filter(|status| status.reader.is_visible_to(agent)));
     statuses.sort_by_cached_key(|status| {
-        (status.reader.backlog.kind.clone(), status.reader.backlog.reader.clone())
+        (
+            status.reader.backlog.kind.clone(),
+            status.reader.backlog.reader.clone(),
+        )
     });
     (statuses, responses.missing_nodes)
 }
@@ -279,10 +320,13 @@ async fn read_dead_letters(
     matches: &[(Arc<TopicImage>, StoredRecord)],
     dead_letters: &mut Vec<DeadLetterInfo>,
 ) {
-    for name in
-        topics.into_iter().filter(|name| agent.is_allowed(Action::Read, Resource::topic(name)))
+    for name in topics
+        .into_iter()
+        .filter(|name| agent.is_allowed(Action::Read, Resource::topic(name)))
     {
-        let Ok(topic) = agent.gateway().topic(name) else { continue };
+        let Ok(topic) = agent.gateway().topic(name) else {
+            continue;
+        };
         let Ok(mut cursor) = Box::pin(agent.open_dead_letters(&topic, Some)).await else {
             continue;
         };
@@ -298,8 +342,9 @@ async fn read_dead_letters(
             });
             if refers_to_match {
                 let detail = format!("in {name}: {}", dead_letter.reason.unwrap_or_default());
-                let delivery_count =
-                    dead_letter.delivery_count.and_then(|count| count.try_into().ok());
+                let delivery_count = dead_letter
+                    .delivery_count
+                    .and_then(|count| count.try_into().ok());
                 dead_letters.push(DeadLetterInfo {
                     source,
                     group: dead_letter.group,
@@ -322,7 +367,12 @@ fn reader_event(
     drops: &[Dropped],
 ) -> TraceEvent {
     let DeliveryStatus {
-        reader: ReaderBacklog { backlog, required_permission, .. },
+        reader:
+            ReaderBacklog {
+                backlog,
+                required_permission,
+                ..
+            },
         state,
         delivery_count,
         holder,
@@ -337,7 +387,14 @@ fn reader_event(
     };
 
     let is_idle = state == DeliveryState::Waiting && backlog.consumers == Some(0);
-    let texts = [&*detail, if is_idle { "no consumer is connected" } else { "" }];
+    let texts = [
+        &*detail,
+        if is_idle {
+            "no consumer is connected"
+        } else {
+            ""
+        },
+    ];
     let detail = Vec::from_iter(texts.into_iter().filter(|text| !text.is_empty())).join("; ");
 
     // A topic has at most one AMQP queue, which is the kind of reader that needs only the topic's permission. So the dead letters and drops without a group are that queue's.
@@ -356,14 +413,18 @@ fn reader_event(
     let dead_letter = dead_letters.iter().find(|dead_letter| {
         is_after_message(dead_letter.timestamp)
             && explains_done_state(dead_letter.group.as_deref())
-            && dead_letter.source.is_at(&message.topic, message.partition, message.offset)
+            && dead_letter
+                .source
+                .is_at(&message.topic, message.partition, message.offset)
     });
     let dropped = drops.iter().find(|dropped| {
         is_after_message(dropped.time)
             && explains_done_state(None)
             && dropped.topic.as_ref() == Some(&message.topic)
             && dropped.partition == Some(message.partition)
-            && dropped.offsets.is_some_and(|[first, last]| (first..=last).contains(&message.offset))
+            && dropped
+                .offsets
+                .is_some_and(|[first, last]| (first..=last).contains(&message.offset))
     });
 
     let mut event = TraceEvent {

@@ -58,7 +58,9 @@ pub async fn accept_loop<F: Future<Output = ()> + Send + 'static>(
             },
         };
 
-        let Some(mut permit) = counts.try_acquire(peer) else { continue };
+        let Some(mut permit) = counts.try_acquire(peer) else {
+            continue;
+        };
         let registration =
             table.map(|table| table.register(counts.protocol, peer, stream.socket()));
         connections.spawn(Registration::scope(registration, |registration| {
@@ -76,7 +78,12 @@ async fn read_proxy_header(
     mut stream: Stream,
     balancer: SocketAddr,
 ) -> Option<(Stream, SocketAddr)> {
-    match env::clock::timeout(PROXY_HEADER_TIMEOUT, proxy::read_client_address(&mut stream)).await {
+    match env::clock::timeout(
+        PROXY_HEADER_TIMEOUT,
+        proxy::read_client_address(&mut stream),
+    )
+    .await
+    {
         Some(Ok(client)) => return Some((stream, client.unwrap_or(balancer))),
         // A health check may connect and close without sending anything, which is not worth a report.
         Some(Err(error)) if error.kind() != std::io::ErrorKind::InvalidData => {}

@@ -86,7 +86,11 @@ impl SlowConsumerMonitor {
         unsent: Option<UnsentBytes>,
         tolerance: StallTolerance,
     ) -> bool {
-        let Some(UnsentBytes { unreserved, sent_total }) = unsent else {
+        let Some(UnsentBytes {
+            unreserved,
+            sent_total,
+        }) = unsent
+        else {
             self.0 = None;
             return false;
         };
@@ -115,15 +119,22 @@ impl SlowConsumerMonitor {
 
             let may_stall_longer =
                 tolerance == StallTolerance::BusyWorker && !budget.deliveries().is_full();
-            let stall_max = if may_stall_longer { BUSY_STALL_MAX } else { STALL_MAX };
+            let stall_max = if may_stall_longer {
+                BUSY_STALL_MAX
+            } else {
+                STALL_MAX
+            };
             if stalled.window.elapsed >= stall_max && budget.deliveries().is_under_pressure() {
                 broker::refusals::record_limit_hit(protocol, &SLOW_CONSUMER_MESSAGE);
                 self.0 = None;
                 return true;
             }
 
-            stalled.stalled_for =
-                if newly_sent == 0 { stalled.stalled_for + CHECK_INTERVAL } else { Duration::ZERO };
+            stalled.stalled_for = if newly_sent == 0 {
+                stalled.stalled_for + CHECK_INTERVAL
+            } else {
+                Duration::ZERO
+            };
             stalled.timer.set(Deadline::after(CHECK_INTERVAL));
         }
         false
@@ -132,6 +143,8 @@ impl SlowConsumerMonitor {
     /// For how long the socket has taken nothing.
     #[must_use]
     pub fn stalled_for(&self) -> Duration {
-        self.0.as_ref().map_or(Duration::ZERO, |stalled| stalled.stalled_for)
+        self.0
+            .as_ref()
+            .map_or(Duration::ZERO, |stalled| stalled.stalled_for)
     }
 }

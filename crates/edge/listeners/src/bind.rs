@@ -23,8 +23,9 @@ pub async fn bind(env: &Env, host_and_port: &str) -> io::Result<(Listener, Socke
 pub async fn bind_default(env: &Env, host_and_port: &str) -> io::Result<(Listener, SocketAddr)> {
     let address = resolve_first(env, host_and_port).await?;
     // As the last resort, port 0 lets the operating system choose.
-    let mut fallback_ports =
-        (1..PORTS_TRIED).map(|step| address.port().saturating_add(step)).chain([0]);
+    let mut fallback_ports = (1..PORTS_TRIED)
+        .map(|step| address.port().saturating_add(step))
+        .chain([0]);
     let mut result = env.net.listen(address).await;
     while result.is_err()
         && let Some(port) = fallback_ports.next()
@@ -38,14 +39,21 @@ pub async fn bind_default(env: &Env, host_and_port: &str) -> io::Result<(Listene
 
 async fn resolve_first(env: &Env, host_and_port: &str) -> io::Result<SocketAddr> {
     let no_address = || io::Error::new(io::ErrorKind::NotFound, "the host has no address");
-    env.net.resolve(host_and_port).await?.first().copied().ok_or_else(no_address)
+    env.net
+        .resolve(host_and_port)
+        .await?
+        .first()
+        .copied()
+        .ok_or_else(no_address)
 }
 
 /// Binds the second loopback address for a listener on `127.0.0.1` or `::1`, because clients resolve `localhost` to either.
 ///
 /// Returns the listener unchanged if it has another address, or if the machine lacks the second one.
 pub async fn bind_both_loopbacks(env: &Env, socket: Listener) -> Listener {
-    let (Listener::Tcp(_), Ok(address)) = (&socket, socket.local_address()) else { return socket };
+    let (Listener::Tcp(_), Ok(address)) = (&socket, socket.local_address()) else {
+        return socket;
+    };
     let other_loopback: IpAddr = match address.ip() {
         IpAddr::V4(Ipv4Addr::LOCALHOST) => Ipv6Addr::LOCALHOST.into(),
         IpAddr::V6(Ipv6Addr::LOCALHOST) => Ipv4Addr::LOCALHOST.into(),

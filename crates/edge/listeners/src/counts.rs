@@ -31,7 +31,10 @@ impl ConnectionLimits {
     pub fn for_amqp_and_stomp(config: &BrokerConfig, open_files_max: usize) -> ConnectionLimits {
         let total = (config.amqp.connections_max, "amqp.max.connections")
             .min((open_files_max / 2, "half of the limit on open files"));
-        ConnectionLimits { total, ..ConnectionLimits::from_config(config) }
+        ConnectionLimits {
+            total,
+            ..ConnectionLimits::from_config(config)
+        }
     }
 
     /// The connection limits of a protocol that can have very many clients. `configured` is the protocol's own limit, with the name of its setting. It is capped at three quarters of the process's open files, because logs and Kafka clients need descriptors too.
@@ -41,7 +44,10 @@ impl ConnectionLimits {
         configured: (usize, &'static str),
         open_files_max: usize,
     ) -> ConnectionLimits {
-        let open_files_cap = (open_files_max / 4 * 3, "three quarters of the limit on open files");
+        let open_files_cap = (
+            open_files_max / 4 * 3,
+            "three quarters of the limit on open files",
+        );
         ConnectionLimits {
             total: configured.min(open_files_cap),
             ..ConnectionLimits::from_config(config)
@@ -175,7 +181,9 @@ impl ConnectionPermit {
         };
         if owner.is_some() {
             let (max, _) = (counts.limits)(self.address).total;
-            let Some(user_permit) = counts.per_user.take_for(owner, 1, max) else { return false };
+            let Some(user_permit) = counts.per_user.take_for(owner, 1, max) else {
+                return false;
+            };
             permit.user_permit = Some(Box::new(user_permit));
         }
         permit.registration = self.registration.take();

@@ -104,7 +104,10 @@ impl SendState {
         self.output.clear();
         self.is_closed = true;
         self.is_aborted = true;
-        self.progress_wakers.drain(..).chain(self.capacity_wakers.drain(..)).for_each(Waker::wake);
+        self.progress_wakers
+            .drain(..)
+            .chain(self.capacity_wakers.drain(..))
+            .for_each(Waker::wake);
     }
 }
 
@@ -135,7 +138,10 @@ impl ConnectionWriter {
         let mut state = self.0.state.lock();
         let has_capacity = !state.is_closed && state.output.len() < DELIVERY_BYTES_MAX;
         if !has_capacity
-            && !state.capacity_wakers.iter().any(|waker| waker.will_wake(context.waker()))
+            && !state
+                .capacity_wakers
+                .iter()
+                .any(|waker| waker.will_wake(context.waker()))
         {
             state.capacity_wakers.push(context.waker().clone());
         }
@@ -156,7 +162,11 @@ impl ConnectionWriter {
     /// The connection keeps a clone of the first `token` until its socket is closed, so the caller can tell from the reference count that it is still open.
     #[must_use]
     pub fn record_delivery_end(&self, token: &Arc<()>) -> u64 {
-        let SendState { output, last_delivery_end, .. } = &mut *self.0.state.lock();
+        let SendState {
+            output,
+            last_delivery_end,
+            ..
+        } = &mut *self.0.state.lock();
         let end = output.sent + output.len() as u64;
         let (last_end, _) = last_delivery_end.get_or_insert_with(|| (end, token.clone()));
         *last_end = end;
@@ -169,7 +179,10 @@ impl ConnectionWriter {
     #[must_use]
     pub fn send_progress(&self) -> SendProgress {
         let state = self.0.state.lock();
-        SendProgress { end: state.output.flushed, is_aborted: state.is_aborted }
+        SendProgress {
+            end: state.output.flushed,
+            is_aborted: state.is_aborted,
+        }
     }
 
     /// Wakes the task once the result of [`ConnectionWriter::send_progress`] changes.
@@ -223,7 +236,10 @@ impl PartialMessageMemory {
     pub fn set(&mut self, bytes: usize) {
         let PartialMessageMemory(writer, counted) = self;
         // Wrapping arithmetic lets one addition lower the count too.
-        writer.0.partial_bytes.fetch_add(bytes.wrapping_sub(*counted), Relaxed);
+        writer
+            .0
+            .partial_bytes
+            .fetch_add(bytes.wrapping_sub(*counted), Relaxed);
         *counted = bytes;
     }
 }
@@ -239,7 +255,10 @@ impl RequestMemory {
     pub fn set(&mut self, bytes: usize) {
         let RequestMemory(writer, counted) = self;
         // Wrapping arithmetic lets one addition lower the count too.
-        writer.0.request_bytes.fetch_add(bytes.wrapping_sub(*counted), Relaxed);
+        writer
+            .0
+            .request_bytes
+            .fetch_add(bytes.wrapping_sub(*counted), Relaxed);
         *counted = bytes;
     }
 }
@@ -260,7 +279,10 @@ struct MailboxState<T> {
 
 impl<T> Default for Mailbox<T> {
     fn default() -> Self {
-        Mailbox(Arc::new(Mutex::new(MailboxState { requests: VecDeque::new(), receiver: None })))
+        Mailbox(Arc::new(Mutex::new(MailboxState {
+            requests: VecDeque::new(),
+            receiver: None,
+        })))
     }
 }
 
@@ -379,13 +401,20 @@ impl DuplexConnection {
             .into_iter()
             .filter(|period| !period.is_zero())
             .min();
-        self.heartbeats =
-            period.map(|period| period.max(Duration::from_millis(50))).map(|period| Heartbeats {
+        self.heartbeats = period
+            .map(|period| period.max(Duration::from_millis(50)))
+            .map(|period| Heartbeats {
                 timer: Timer::at(Deadline::after(period)),
                 period,
                 frame,
-                outgoing: Silence { max: send_interval, elapsed: Duration::ZERO },
-                incoming: Silence { max: peer_timeout, elapsed: Duration::ZERO },
+                outgoing: Silence {
+                    max: send_interval,
+                    elapsed: Duration::ZERO,
+                },
+                incoming: Silence {
+                    max: peer_timeout,
+                    elapsed: Duration::ZERO,
+                },
             });
     }
 
@@ -396,13 +425,15 @@ impl DuplexConnection {
         protocol: &mut P,
     ) -> Option<P::CloseReason> {
         let close_reason = poll_fn(|context| {
-            self.poll(context, budget, protocol).map_or_else(Poll::Ready, |()| Poll::Pending)
+            self.poll(context, budget, protocol)
+                .map_or_else(Poll::Ready, |()| Poll::Pending)
         })
         .await;
         self.writer.close();
         self.slow_consumer = SlowConsumerMonitor::default();
         // Only the requests that are still running keep their memory.
-        self.input.discard(self.writer.0.request_bytes.load(Relaxed));
+        self.input
+            .discard(self.writer.0.request_bytes.load(Relaxed));
         close_reason
     }
 
@@ -434,11 +465,20 @@ impl DuplexConnection {
     ///
     /// After an abort, or if queue messages were delivered on this connection, the client gets extra time to read what the socket already has. Those messages count as delivered.
     pub async fn close(self) {
-        let DuplexConnection { mut stream, input, writer, .. } = self;
+        let DuplexConnection {
+            mut stream,
+            input,
+            writer,
+            ..
+        } = self;
         drop(input);
         let (mut output, is_aborted, has_deliveries) = {
             let state = &mut *writer.0.state.lock();
-            (std::mem::take(&mut state.output), state.is_aborted, state.last_delivery_end.is_some())
+            (
+                std::mem::take(&mut state.output),
+                state.is_aborted,
+                state.last_delivery_end.is_some(),
+            )
         };
         if !is_aborted && !has_deliveries {
             return linger(stream, output).await;
@@ -474,7 +514,10 @@ impl DuplexConnection {
     /// The memory of all frames that were taken from the input. `incomplete` is what the protocol holds of incomplete messages.
     fn decoded_memory(&self, incomplete: usize) -> DecodedMemory {
         let requests = self.writer.0.request_bytes.load(Relaxed);
-        DecodedMemory { requests, partial: incomplete + self.writer.partial_bytes() }
+        DecodedMemory {
+            requests,
+            partial: incomplete + self.writer.partial_bytes(),
+        }
     }
 
     /// Makes one pass over the connection: reads frames, lets the protocol handle them, checks the timeouts, sends the output, and returns unneeded memory to the node's budget.
@@ -515,9 +558,14 @@ impl DuplexConnection {
         }
 
         let unsent = self.send_output(context);
-        let tolerance =
-            if P::HAS_BUSY_CLIENTS { StallTolerance::BusyWorker } else { StallTolerance::Normal };
-        if self.slow_consumer.should_disconnect_with(context, budget, P::NAME, unsent, tolerance)
+        let tolerance = if P::HAS_BUSY_CLIENTS {
+            StallTolerance::BusyWorker
+        } else {
+            StallTolerance::Normal
+        };
+        if self
+            .slow_consumer
+            .should_disconnect_with(context, budget, P::NAME, unsent, tolerance)
             || self.slow_consumer.stalled_for() >= P::SEND_TIMEOUT
         {
             self.writer.abort();
@@ -575,7 +623,11 @@ impl DuplexConnection {
             }
 
             let decoded = self.decoded_memory(incomplete);
-            if self.input.poll_reserve_memory(context, budget, decoded, missing).is_pending() {
+            if self
+                .input
+                .poll_reserve_memory(context, budget, decoded, missing)
+                .is_pending()
+            {
                 return Ok(());
             }
 
@@ -596,7 +648,13 @@ impl DuplexConnection {
 
     /// Sends the heartbeats that are due. Returns whether the peer has been silent for too long. The peer's silence does not count while `is_paused`, because this side then does not read.
     fn poll_heartbeats(&mut self, context: &mut Context<'_>, is_paused: bool) -> bool {
-        let Some(Heartbeats { timer, period, frame, outgoing, incoming }) = &mut self.heartbeats
+        let Some(Heartbeats {
+            timer,
+            period,
+            frame,
+            outgoing,
+            incoming,
+        }) = &mut self.heartbeats
         else {
             return false;
         };
@@ -604,7 +662,11 @@ impl DuplexConnection {
         while timer.poll(context).is_ready() {
             timer.set(Deadline::after(*period));
             outgoing.elapsed += *period;
-            incoming.elapsed = if is_paused { Duration::ZERO } else { incoming.elapsed + *period };
+            incoming.elapsed = if is_paused {
+                Duration::ZERO
+            } else {
+                incoming.elapsed + *period
+            };
             if !outgoing.max.is_zero() && outgoing.elapsed >= outgoing.max {
                 self.writer.write(|output| {
                     // Any unsent frame serves as a heartbeat.
@@ -645,7 +707,10 @@ impl DuplexConnection {
 
         // A closing connection waits only a short time for the socket to take its last delivered message.
         let has_unsent_delivery = state.is_closed
-            && state.last_delivery_end.as_ref().is_some_and(|(end, _)| flushed < *end);
+            && state
+                .last_delivery_end
+                .as_ref()
+                .is_some_and(|(end, _)| flushed < *end);
         if has_lasted(
             &mut self.close_stall_timer,
             has_unsent_delivery && !state.is_aborted,
@@ -665,7 +730,10 @@ impl DuplexConnection {
         state
             .output
             .unsent()
-            .or(is_flow_controlled.then_some(UnsentBytes { unreserved: 0, sent_total: sent }))
+            .or(is_flow_controlled.then_some(UnsentBytes {
+                unreserved: 0,
+                sent_total: sent,
+            }))
     }
 }
 
@@ -680,7 +748,10 @@ pub fn has_lasted(
         *timer = None;
         return false;
     }
-    timer.get_or_insert_with(|| Timer::at(Deadline::after(duration))).poll(context).is_ready()
+    timer
+        .get_or_insert_with(|| Timer::at(Deadline::after(duration)))
+        .poll(context)
+        .is_ready()
 }
 
 #[cfg(test)]
@@ -697,7 +768,9 @@ mod tests {
             tokio::task::yield_now().await;
             end(&outlet);
             assert_eq!(
-                timeout(Duration::from_secs(10), waiting).await.map(Result::unwrap),
+                timeout(Duration::from_secs(10), waiting)
+                    .await
+                    .map(Result::unwrap),
                 Some(false)
             );
         }

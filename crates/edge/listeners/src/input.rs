@@ -105,7 +105,10 @@ impl InputBuffer {
         self.account.poll_reserve(
             context,
             budget,
-            InputUsage { missing_bytes: missing, ..self.memory_demand(decoded) },
+            InputUsage {
+                missing_bytes: missing,
+                ..self.memory_demand(decoded)
+            },
         )
     }
 
@@ -146,14 +149,18 @@ impl InputBuffer {
             ReadState::Active | ReadState::PausedByNode => AwaitedFromPeer::Nothing,
             ReadState::PausedByPeer => AwaitedFromPeer::Reading,
         };
-        self.account.poll_peer_progress(context, protocol, awaited_from_peer, || stream.socket())
+        self.account
+            .poll_peer_progress(context, protocol, awaited_from_peer, || stream.socket())
     }
 
     /// Drops the buffer of a connection that reads no more. Only its complete requests keep memory.
     pub fn discard(&mut self, request_bytes: usize) {
         self.buffer = BytesMut::new();
         self.account.leave_queue();
-        self.account.release_unused(InputUsage { request_bytes, ..InputUsage::default() });
+        self.account.release_unused(InputUsage {
+            request_bytes,
+            ..InputUsage::default()
+        });
     }
 
     /// What this connection's input needs of the node's memory budget: its buffered bytes, and the frames that were `decoded` from them.

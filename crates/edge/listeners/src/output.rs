@@ -57,7 +57,10 @@ struct Part {
 impl OutputBuffer {
     /// The unsent bytes.
     #[must_use]
-    #[expect(clippy::len_without_is_empty, reason = "callers compare it with limits")]
+    #[expect(
+        clippy::len_without_is_empty,
+        reason = "callers compare it with limits"
+    )]
     pub fn len(&self) -> usize {
         self.part_bytes + self.tail.len()
     }
@@ -71,8 +74,10 @@ impl OutputBuffer {
     /// What the [`SlowConsumerMonitor`](crate::Backlog) counts after a pending send. Shared payloads count where they were read.
     #[must_use]
     pub fn unsent(&self) -> Option<UnsentBytes> {
-        (self.len() > 0)
-            .then(|| UnsentBytes { unreserved: self.unshared_len(), sent_total: self.sent })
+        (self.len() > 0).then(|| UnsentBytes {
+            unreserved: self.unshared_len(),
+            sent_total: self.sent,
+        })
     }
 
     /// Where the next frame is written.
@@ -118,7 +123,10 @@ impl OutputBuffer {
     /// Drops the frames that wait for a save of the client's session after number `last_saved`. Frames that are added later wait for no save.
     pub fn drop_unsaved(&mut self, last_saved: u64) {
         self.enqueue_tail();
-        while let Some(part) = self.parts.pop_back_if(|part| part.awaited_save > last_saved) {
+        while let Some(part) = self
+            .parts
+            .pop_back_if(|part| part.awaited_save > last_saved)
+        {
             self.subtract_unsent(&part, part.bytes.len());
         }
         self.tail_awaited_save = 0;
@@ -126,7 +134,11 @@ impl OutputBuffer {
 
     /// Drops all frames, but keeps the counters `sent` and `flushed`.
     pub(crate) fn clear(&mut self) {
-        *self = OutputBuffer { sent: self.sent, flushed: self.flushed, ..OutputBuffer::default() };
+        *self = OutputBuffer {
+            sent: self.sent,
+            flushed: self.flushed,
+            ..OutputBuffer::default()
+        };
     }
 
     /// Writes the buffered frames to the stream with vectored writes, and flushes it.
@@ -154,7 +166,10 @@ impl OutputBuffer {
 
             let mut slices = [IoSlice::new(&[]); PARTS_MAX];
             let mut count = 0;
-            let sendable = self.parts.iter().take_while(|part| part.awaited_save <= last_saved);
+            let sendable = self
+                .parts
+                .iter()
+                .take_while(|part| part.awaited_save <= last_saved);
             for (slice, part) in slices.iter_mut().zip(sendable) {
                 let len = part.bytes.len().min(write_limit);
                 *slice = IoSlice::new(&part.bytes[..len]);
@@ -252,7 +267,10 @@ impl OutputBuffer {
 pub async fn linger(mut stream: Stream, mut output: OutputBuffer) {
     let closing = async {
         // `u64::MAX` releases all frames that wait for their session to be stored.
-        if poll_fn(|context| output.poll_send(context, &mut stream, u64::MAX)).await.is_ok() {
+        if poll_fn(|context| output.poll_send(context, &mut stream, u64::MAX))
+            .await
+            .is_ok()
+        {
             shut_down_and_drain(&mut stream).await;
         }
     };
@@ -267,7 +285,11 @@ pub(crate) async fn shut_down_and_drain(stream: &mut Stream) {
             is_shut_down = Pin::new(&mut *stream).poll_shutdown(context)?.is_ready();
         }
         while ready!(InputBuffer::default().poll_fill(context, stream)).is_ok() {}
-        if is_shut_down { Poll::Ready(Ok(())) } else { Poll::Pending }
+        if is_shut_down {
+            Poll::Ready(Ok(()))
+        } else {
+            Poll::Pending
+        }
     });
     // The connection ends either way, so an error does not matter.
     let _: io::Result<()> = closing.await;

@@ -73,7 +73,10 @@ impl TransactionMemory {
                     || self.bytes.max(self.writer.partial_bytes())
                         <= self.budget.long_lived_bytes_max()
             }
-            UngrantedCharge::Committing { load: connection_charge, bytes_max } => {
+            UngrantedCharge::Committing {
+                load: connection_charge,
+                bytes_max,
+            } => {
                 connection_charge.set(ungranted_bytes);
                 // A commit cannot wait for memory, so it may grow up to a limit that was fixed when it began.
                 ungranted_bytes == 0 || self.bytes <= *bytes_max
@@ -83,7 +86,12 @@ impl TransactionMemory {
 
     /// Records that the client has requested the commit, so that the memory no longer waits for more input.
     pub fn begin_commit(&mut self) {
-        let load = self.writer.track_request_memory(self.bytes - self.granted_bytes);
-        self.ungranted_charge = UngrantedCharge::Committing { load, bytes_max: 2 * self.bytes };
+        let load = self
+            .writer
+            .track_request_memory(self.bytes - self.granted_bytes);
+        self.ungranted_charge = UngrantedCharge::Committing {
+            load,
+            bytes_max: 2 * self.bytes,
+        };
     }
 }

@@ -14,7 +14,10 @@ use crate::counts::{ConnectionCounter, ConnectionPermit};
 use crate::tasks::Tasks;
 
 /// The result of a handshake: the future that serves the connection, and the caller if one has authenticated.
-pub type HandshakeOutcome = (Pin<Box<dyn Future<Output = ()> + Send>>, Option<security::Caller>);
+pub type HandshakeOutcome = (
+    Pin<Box<dyn Future<Output = ()> + Send>>,
+    Option<security::Caller>,
+);
 
 /// Accepts connections until it is closed, and ends them when it stops.
 pub struct ConnectionAcceptor {
@@ -66,8 +69,12 @@ impl ConnectionAcceptor {
             let is_accepting = !is_closed.load(Ordering::Acquire);
             let pending_handshake = is_accepting.then(|| Box::pin(handshake(stream, peer)));
             async move {
-                let Some(pending_handshake) = pending_handshake else { return };
-                let Some((serving, caller)) = pending_handshake.await else { return };
+                let Some(pending_handshake) = pending_handshake else {
+                    return;
+                };
+                let Some((serving, caller)) = pending_handshake.await else {
+                    return;
+                };
                 // A user who has reached the per-user connection limit is disconnected.
                 let is_within_limit = caller.is_none_or(|caller| permit.assign_user(&caller));
                 if is_within_limit {

@@ -32,12 +32,16 @@ pub async fn accept_tls(
     // Boxed, so that an idle connection does not keep the memory of a handshake.
     let handshake = Box::pin(async {
         if tls == Tls::Required || stream.starts_with_tls().await {
-            authenticator.accept_tls(stream, alpn_protocols, connection_info).await
+            authenticator
+                .accept_tls(stream, alpn_protocols, connection_info)
+                .await
         } else {
             Ok(stream)
         }
     });
-    env::clock::timeout(timeout, handshake).await.ok_or(io::ErrorKind::TimedOut)?
+    env::clock::timeout(timeout, handshake)
+        .await
+        .ok_or(io::ErrorKind::TimedOut)?
 }
 
 /// Performs the TLS handshake if the connection uses TLS, without a time limit. Also returns the caller, if a client certificate alone authenticates it.
@@ -50,7 +54,9 @@ pub async fn secure_with_login(
     alpn_protocols: &[&[u8]],
 ) -> io::Result<(Stream, Option<Caller>)> {
     if tls == Tls::Required || (tls == Tls::Optional && stream.starts_with_tls().await) {
-        authenticator.accept_tls_with_login(stream, alpn_protocols, connection_info).await
+        authenticator
+            .accept_tls_with_login(stream, alpn_protocols, connection_info)
+            .await
     } else {
         Ok((stream, None))
     }

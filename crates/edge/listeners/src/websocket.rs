@@ -64,8 +64,10 @@ pub async fn accept(
 
     let tcp_socket = stream.socket();
     let (reader, writer) = tokio::io::split(stream);
-    let rewound =
-        tokio::io::join(AsyncReadExt::chain(io::Cursor::new(already_read), reader), writer);
+    let rewound = tokio::io::join(
+        AsyncReadExt::chain(io::Cursor::new(already_read), reader),
+        writer,
+    );
     let messages = tokio_tungstenite::accept_hdr_async_with_config(rewound, options, Some(config));
     let messages = messages.await.map_err(io::Error::other)?;
     Ok(Stream::Layered(Box::new(WebSocketLayer {
@@ -89,7 +91,11 @@ impl Callback for HandshakeOptions<'_> {
             rejection
         };
         let headers = request.headers();
-        let header_text = |name| headers.get(name).map(|value| value.to_str().unwrap_or_default());
+        let header_text = |name| {
+            headers
+                .get(name)
+                .map(|value| value.to_str().unwrap_or_default())
+        };
 
         if let (Some(allowed), Some(origin)) = (self.origins, header_text(ORIGIN))
             && !is_origin_allowed(origin, header_text(HOST).unwrap_or_default(), allowed)
@@ -105,16 +111,26 @@ impl Callback for HandshakeOptions<'_> {
             return Ok(response);
         }
 
-        let offers =
-            headers.get_all(SEC_WEBSOCKET_PROTOCOL).iter().filter_map(|value| value.to_str().ok());
+        let offers = headers
+            .get_all(SEC_WEBSOCKET_PROTOCOL)
+            .iter()
+            .filter_map(|value| value.to_str().ok());
         let find_supported =
             |offer: &str| self.subprotocols.iter().find(|name| **name == offer.trim());
-        let Some(chosen) = offers.flat_map(|list| list.split(',')).find_map(find_supported) else {
-            let advice = format!("Ask for the subprotocol {}.\n", self.subprotocols.join(" or "));
+        let Some(chosen) = offers
+            .flat_map(|list| list.split(','))
+            .find_map(find_supported)
+        else {
+            let advice = format!(
+                "Ask for the subprotocol {}.\n",
+                self.subprotocols.join(" or ")
+            );
             return Err(rejection(StatusCode::BAD_REQUEST, advice));
         };
 
-        response.headers_mut().insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(chosen));
+        response
+            .headers_mut()
+            .insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(chosen));
         Ok(response)
     }
 }
@@ -124,12 +140,18 @@ impl Callback for HandshakeOptions<'_> {
 /// Local and `allowed` origins may. So may an origin that equals `host`, the request's `Host` header, as some programs send it. That counts only for an IP address, because DNS rebinding can point any host name at the broker.
 fn is_origin_allowed(origin: &str, host: &str, allowed: &[String]) -> bool {
     let origin = origin.to_ascii_lowercase();
-    let uri = origin.parse::<Uri>().ok().filter(|uri| uri.scheme().is_some());
-    let is_local_or_broker = uri.as_ref().and_then(Uri::authority).is_some_and(|authority| {
-        let address = authority.host().trim_matches(['[', ']']).parse::<IpAddr>();
-        authority.host() == "localhost"
-            || address.is_ok_and(|address| address.is_loopback() || authority == host)
-    });
+    let uri = origin
+        .parse::<Uri>()
+        .ok()
+        .filter(|uri| uri.scheme().is_some());
+    let is_local_or_broker = uri
+        .as_ref()
+        .and_then(Uri::authority)
+        .is_some_and(|authority| {
+            let address = authority.host().trim_matches(['[', ']']).parse::<IpAddr>();
+            authority.host() == "localhost"
+                || address.is_ok_and(|address| address.is_loopback() || authority == host)
+        });
     is_local_or_broker || allowed.contains(&origin)
 }
 
@@ -199,11 +221,15 @@ impl AsyncWrite for WebSocketLayer {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.messages.poll_flush_unpin(context).map_err(io::Error::other)
+        self.messages
+            .poll_flush_unpin(context)
+            .map_err(io::Error::other)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.messages.poll_close_unpin(context).map_err(io::Error::other)
+        self.messages
+            .poll_close_unpin(context)
+            .map_err(io::Error::other)
     }
 }
 
@@ -223,7 +249,11 @@ mod tests {
             ("", "", false),
         ] {
             let allowed = ["https://app.example.com".to_owned()];
-            assert_eq!(super::is_origin_allowed(origin, host, &allowed), expected, "{origin}");
+            assert_eq!(
+                super::is_origin_allowed(origin, host, &allowed),
+                expected,
+                "{origin}"
+            );
         }
     }
 }

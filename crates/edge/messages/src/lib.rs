@@ -102,14 +102,20 @@ pub fn short_message_id<'a>(
         return full_message_id(record, (topic, partition), offset, timestamp);
     }
     let original_id = stored_id(record, ORIGINAL_ID_HEADER).map(without_checksum);
-    original_id
-        .map_or_else(|| derived_id(topic, partition, offset, timestamp).into(), Cow::Borrowed)
+    original_id.map_or_else(
+        || derived_id(topic, partition, offset, timestamp).into(),
+        Cow::Borrowed,
+    )
 }
 
 /// A record's full id without its checksum, unless only that tells it from an earlier record.
 #[must_use]
 pub fn short_id<'a>(record: &Record<'_>, full_id: &'a str) -> &'a str {
-    if has_reused_offset(record) { full_id } else { without_checksum(full_id) }
+    if has_reused_offset(record) {
+        full_id
+    } else {
+        without_checksum(full_id)
+    }
 }
 
 fn has_reused_offset(record: &Record<'_>) -> bool {
@@ -164,9 +170,15 @@ pub fn message_group<'a>(record: &Record<'a>) -> Option<&'a [u8]> {
 /// Whether a header means something to the broker or to one of its protocols. A client's own header must not pose as one.
 #[must_use]
 pub fn is_reserved_header(name: &str) -> bool {
-    ["mqtt.", "rocketmq.", AMQP_HEADER_PREFIX, "walser-", "__dlq."]
-        .iter()
-        .any(|prefix| name.starts_with(prefix))
+    [
+        "mqtt.",
+        "rocketmq.",
+        AMQP_HEADER_PREFIX,
+        "walser-",
+        "__dlq.",
+    ]
+    .iter()
+    .any(|prefix| name.starts_with(prefix))
         || [CONTENT_TYPE, CORRELATION_ID, REPLY_TO].contains(&name)
 }
 
@@ -178,5 +190,8 @@ pub fn protocol_neutral_headers<'a>(
         name.starts_with(AMQP_HEADER_PREFIX.as_bytes())
             && !name.starts_with(AMQP_ESCAPE_PREFIX.as_bytes())
     };
-    record.headers.take(HEADERS_MAX).filter(move |(name, _)| !is_amqp_field(name))
+    record
+        .headers
+        .take(HEADERS_MAX)
+        .filter(move |(name, _)| !is_amqp_field(name))
 }

@@ -70,7 +70,9 @@ impl AdminRequest for MirrorRequest {
                     .await,
             ),
             MirrorRequest::Promote(name, false) => encode_response(
-                &admin.apply_change("PromoteMirror", &name, admin.prepare_promote(&name)).await,
+                &admin
+                    .apply_change("PromoteMirror", &name, admin.prepare_promote(&name))
+                    .await,
             ),
             MirrorRequest::Delete(name) => encode_response(
                 &admin
@@ -78,7 +80,11 @@ impl AdminRequest for MirrorRequest {
                     .await,
             ),
             MirrorRequest::Reverse(name, source, is_confirmed) => {
-                let mode = if is_confirmed { ReverseMode::Apply } else { ReverseMode::DryRun };
+                let mode = if is_confirmed {
+                    ReverseMode::Apply
+                } else {
+                    ReverseMode::DryRun
+                };
                 encode_response(&admin.reverse(&name, source, mode).await)
             }
         }
@@ -112,7 +118,9 @@ fn validate_selection(choice: Choice) -> Result<Choice> {
 }
 
 fn unusable_source_error(source: &str, reason: &str) -> gateway::Error {
-    Kind::Failed.error(format_args!("The source '{source:.64}' cannot be used: {reason}"))
+    Kind::Failed.error(format_args!(
+        "The source '{source:.64}' cannot be used: {reason}"
+    ))
 }
 
 fn ensure_not_restoring(mirror: &Mirror) -> Result<()> {
@@ -121,7 +129,10 @@ fn ensure_not_restoring(mirror: &Mirror) -> Result<()> {
 
 impl MirrorAdmin {
     pub(crate) fn new(agent: Agent) -> MirrorAdmin {
-        MirrorAdmin { mirrors: agent.gateway().extension(), agent }
+        MirrorAdmin {
+            mirrors: agent.gateway().extension(),
+            agent,
+        }
     }
 
     fn require_super_user(&self) -> Result<()> {
@@ -132,11 +143,17 @@ impl MirrorAdmin {
     }
 
     fn can_describe_topic(&self, topic: &str) -> bool {
-        self.agent.is_allowed(Action::Describe, Resource::topic(topic))
+        self.agent
+            .is_allowed(Action::Describe, Resource::topic(topic))
     }
 
     fn find_mirror(&self, name: &str) -> Result<Mirror> {
-        self.mirrors.node().image().mirror(name).cloned().ok_or_else(|| not_found("mirror", name))
+        self.mirrors
+            .node()
+            .image()
+            .mirror(name)
+            .cloned()
+            .ok_or_else(|| not_found("mirror", name))
     }
 
     /// The status of one mirror, or of all, without the topics that the caller may not describe.
@@ -157,10 +174,18 @@ impl MirrorAdmin {
         }
 
         for status in &mut statuses {
-            status.partitions.retain(|partition| self.can_describe_topic(&partition.topic));
-            if !self.agent.is_allowed(Action::DescribeConfigs, Resource::CLUSTER) {
+            status
+                .partitions
+                .retain(|partition| self.can_describe_topic(&partition.topic));
+            if !self
+                .agent
+                .is_allowed(Action::DescribeConfigs, Resource::CLUSTER)
+            {
                 status.problems.clear();
-                status.partitions.iter_mut().for_each(|partition| partition.reason = None);
+                status
+                    .partitions
+                    .iter_mut()
+                    .for_each(|partition| partition.reason = None);
             }
         }
         Ok(statuses)
@@ -189,7 +214,9 @@ impl MirrorAdmin {
             };
             let had_locked = locks_subjects();
             let submit_mode = SubmitMode::apply_for(self.agent.caller().login());
-            self.mirrors.submit_change_as(&submit_mode, name, change).await?;
+            self.mirrors
+                .submit_change_as(&submit_mode, name, change)
+                .await?;
             if had_locked && !locks_subjects() {
                 schemas::unlock_subjects(self.mirrors.local_clients.connect().await?)
                     .await
@@ -197,8 +224,12 @@ impl MirrorAdmin {
             }
             Ok(())
         };
-        self.agent.audit(operation, &format!("{name:.64}"), applying.await)?;
-        Ok(self.mirrors.status(&self.mirrors.node().image(), name).await)
+        self.agent
+            .audit(operation, &format!("{name:.64}"), applying.await)?;
+        Ok(self
+            .mirrors
+            .status(&self.mirrors.node().image(), name)
+            .await)
     }
 
     /// Connects to the source cluster with this name within `SOURCE_WAIT`. Rejects a Walser that is too old, and this cluster itself.
@@ -208,7 +239,11 @@ impl MirrorAdmin {
             let source = self.mirrors.connect_source(source).await?;
             // Only the check matters here: a Walser that is too old has no isolation level that returns all its records.
             let _isolation_level = fetch_isolation_level(
-                &source.cluster.connect_to_any().await.map_err(|error| error.to_string())?,
+                &source
+                    .cluster
+                    .connect_to_any()
+                    .await
+                    .map_err(|error| error.to_string())?,
             )?;
             Ok(source)
         };
@@ -230,7 +265,9 @@ impl MirrorAdmin {
         source: String,
         choice: Choice,
     ) -> Result<MirrorChange> {
-        check_name(name).and(check_name(&source)).map_err(|reason| Kind::Invalid.error(reason))?;
+        check_name(name)
+            .and(check_name(&source))
+            .map_err(|reason| Kind::Invalid.error(reason))?;
         let choice = validate_selection(choice)?;
         let connected = self.connect_source(&source).await?;
         connected
@@ -258,7 +295,8 @@ impl MirrorAdmin {
     }
 
     pub(crate) async fn resume(&self, name: &str, gaps: Gaps) -> Result<Option<Status>> {
-        self.apply_change("ResumeMirror", name, self.prepare_resume(name, gaps)).await
+        self.apply_change("ResumeMirror", name, self.prepare_resume(name, gaps))
+            .await
     }
 
     /// Builds the change that resumes a paused mirror and its stopped partitions. `gaps` says whether they may skip records that the source has deleted before they were copied.
@@ -268,21 +306,39 @@ impl MirrorAdmin {
         let accepts_gaps = gaps == Gaps::Skip;
         let mirror = self.find_mirror(name)?;
         ensure_not_restoring(&mirror)?;
-        let current_id =
-            self.connect_source(&mirror.source).await.map(|source| source.cluster_id());
-        let cluster_id = current_id.ok().filter(|id| !id.is_empty()).unwrap_or(mirror.cluster_id);
+        let current_id = self
+            .connect_source(&mirror.source)
+            .await
+            .map(|source| source.cluster_id());
+        let cluster_id = current_id
+            .ok()
+            .filter(|id| !id.is_empty())
+            .unwrap_or(mirror.cluster_id);
         // Only a stopped partition may skip a gap. A partition that finds one is "waiting" for `DOUBT` before it stops, and the operator may resume in that time. So wait for the stop.
-        let deadline = Deadline::after(if accepts_gaps { 2 * DOUBT } else { Duration::ZERO });
+        let deadline = Deadline::after(if accepts_gaps {
+            2 * DOUBT
+        } else {
+            Duration::ZERO
+        });
         while !deadline.has_passed() && self.has_waiting_partition(name).await {
             sleep(RETRY_PAUSE).await;
         }
-        Ok(MirrorChange::Resume { cluster_id, accepts_gaps })
+        Ok(MirrorChange::Resume {
+            cluster_id,
+            accepts_gaps,
+        })
     }
 
     async fn has_waiting_partition(&self, name: &str) -> bool {
-        let status = self.mirrors.status(&self.mirrors.node().image(), name).await;
+        let status = self
+            .mirrors
+            .status(&self.mirrors.node().image(), name)
+            .await;
         status.is_some_and(|status| {
-            status.partitions.iter().any(|partition| partition.state == "waiting")
+            status
+                .partitions
+                .iter()
+                .any(|partition| partition.state == "waiting")
         })
     }
 
@@ -303,7 +359,8 @@ impl MirrorAdmin {
     ///
     /// It also requires the permissions that this command needs later: to see all groups, and the configs of the topics.
     fn describe_promotion(&self, name: &str) -> Result<Promotion> {
-        self.agent.require(Action::DescribeConfigs, Resource::CLUSTER)?;
+        self.agent
+            .require(Action::DescribeConfigs, Resource::CLUSTER)?;
         self.agent.require(Action::Describe, Resource::CLUSTER)?;
         let mirror = self.find_mirror(name)?;
         Kind::Conflict.ensure(
@@ -314,8 +371,10 @@ impl MirrorAdmin {
         let image = self.mirrors.node().image();
         let mut topics = Vec::new();
         for topic in image.topics_of_mirror(name) {
-            self.agent.require(Action::Describe, Resource::topic(&topic.name))?;
-            self.agent.require(Action::DescribeConfigs, Resource::topic(&topic.name))?;
+            self.agent
+                .require(Action::Describe, Resource::topic(&topic.name))?;
+            self.agent
+                .require(Action::DescribeConfigs, Resource::topic(&topic.name))?;
             // The seal records where copying ended. A partition that was added after the promotion has none, and all its records are new.
             let ends = topic.partitions.iter().map(|partition| {
                 match partition.mirror.as_ref().map(|state| &state.phase) {
@@ -333,15 +392,23 @@ impl MirrorAdmin {
                 ends: ends.collect(),
             });
         }
-        Ok(Promotion { cluster_id: mirror.cluster_id, choice: mirror.choice, topics })
+        Ok(Promotion {
+            cluster_id: mirror.cluster_id,
+            choice: mirror.choice,
+            topics,
+        })
     }
 
     /// Takes, renews or ends the lease of a `copy-back` run. That needs the same permission as a commit of the run's offsets.
     async fn claim(&self, claim: &Claim) -> Result<bool> {
         self.describe_promotion(&claim.name)?;
-        self.agent
-            .require(Action::Read, Resource::group(&format!("{COPY_BACK_GROUP}{}", claim.name)))?;
-        claim.submit(self.agent.gateway().internal_client().node()).await
+        self.agent.require(
+            Action::Read,
+            Resource::group(&format!("{COPY_BACK_GROUP}{}", claim.name)),
+        )?;
+        claim
+            .submit(self.agent.gateway().internal_client().node())
+            .await
     }
 
     /// Builds the change that begins a promotion, after which the mirror's topics take writes. Fails if a partition has stopped copying, or if the expected source cluster cannot be reached.
@@ -357,7 +424,10 @@ impl MirrorAdmin {
             )?;
 
             let source_required = |error: gateway::Error| {
-                unavailable(format_args!("{} Only --force works without it.", error.message))
+                unavailable(format_args!(
+                    "{} Only --force works without it.",
+                    error.message
+                ))
             };
             self.connect_source(&mirror.source)
                 .await
@@ -374,7 +444,14 @@ impl MirrorAdmin {
             self.find_mirror(name)?.stage != MirrorStage::Opening,
             "The promotion has to end first.",
         )?;
-        if self.mirrors.node().image().topics_of_mirror(name).next().is_some() {
+        if self
+            .mirrors
+            .node()
+            .image()
+            .topics_of_mirror(name)
+            .next()
+            .is_some()
+        {
             ensure_not_restoring(&self.find_mirror(name)?)?;
         }
         Ok(MirrorChange::Delete)
@@ -404,7 +481,8 @@ impl MirrorAdmin {
 
     /// Collects what the former source cluster `cluster_id` needs to become a mirror of this one, from the mirrors of it that were promoted here: their merged patterns, the ACLs that they have copied, and where copying ended in their topics.
     fn reversal_info(&self, cluster_id: &str) -> Result<(Choice, BTreeSet<Acl>, Vec<Reversal>)> {
-        self.agent.require(Action::DescribeConfigs, Resource::CLUSTER)?;
+        self.agent
+            .require(Action::DescribeConfigs, Resource::CLUSTER)?;
         let image = self.mirrors.node().image();
         let mut choice = Choice::default();
         let mut acls = BTreeSet::new();
@@ -418,7 +496,9 @@ impl MirrorAdmin {
             if topics.is_empty() {
                 choice.excluded.clone_from(&mirror.choice.excluded);
             } else {
-                choice.excluded.retain(|pattern| mirror.choice.excluded.contains(pattern));
+                choice
+                    .excluded
+                    .retain(|pattern| mirror.choice.excluded.contains(pattern));
             }
 
             choice.groups.extend_from_slice(&mirror.choice.groups);
@@ -491,7 +571,9 @@ impl MirrorAdmin {
         let request = MirrorRequest::Promoted(image.cluster_id().to_owned());
         let (choice, mut acls, mut reversals): (Choice, BTreeSet<Acl>, Vec<Reversal>) =
             admin::decode_response(
-                &connection.send_node_request(request.encode(), SOURCE_WAIT).await?,
+                &connection
+                    .send_node_request(request.encode(), SOURCE_WAIT)
+                    .await?,
             )?;
 
         // Track the ACLs that the other cluster has copied, so that they are removed here once they are removed there.
@@ -505,7 +587,9 @@ impl MirrorAdmin {
             .iter()
             .filter_map(|reversal| Some((image.topic_by_id(reversal.topic)?, reversal)))
         {
-            image.check_reversal(topic, reversal).map_err(|reason| Kind::Conflict.error(reason))?;
+            image
+                .check_reversal(topic, reversal)
+                .map_err(|reason| Kind::Conflict.error(reason))?;
             truncation_offsets.extend((0..).zip(&reversal.partitions).filter_map(
                 |(partition_index, (state, _))| match state.phase {
                     MirrorPhase::Open(seal) => {
@@ -528,10 +612,17 @@ impl MirrorAdmin {
             // An ACL that also covers topics that are not mirrored stays this cluster's own.
             let config = self.mirrors.node().config();
             let mut scope = AclScope::new(&image, &config.mqtt, &mirror);
-            for topic in reversals.iter().filter_map(|reversal| image.topic_by_id(reversal.topic)) {
+            for topic in reversals
+                .iter()
+                .filter_map(|reversal| image.topic_by_id(reversal.topic))
+            {
                 scope.add_reversed_topic(&topic.name);
             }
-            let tracked = scope.narrow_to_mirrored(&acls).intersection(&acls).cloned().collect();
+            let tracked = scope
+                .narrow_to_mirrored(&acls)
+                .intersection(&acls)
+                .cloned()
+                .collect();
             mirror.acls = tracked;
 
             self.apply_change("ReverseMirror", name, async {

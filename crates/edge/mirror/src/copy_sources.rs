@@ -22,7 +22,9 @@ pub(crate) async fn sync_copy_sources(
         return Ok(());
     }
 
-    let response = connection.send_node_request(InsightRequest::Copies.encode(), SOURCE_WAIT).await;
+    let response = connection
+        .send_node_request(InsightRequest::Copies.encode(), SOURCE_WAIT)
+        .await;
     let copies: CopySources =
         match admin::decode_response(&response.map_err(|error| error.to_string())?) {
             // An older Walser does not know the request.

@@ -80,7 +80,9 @@ pub(crate) async fn run_copy_loop(mirrors: Arc<MirrorService>, name: String) {
     let mut needs_refresh = true;
     loop {
         let image = scheduler.mirrors.node().image();
-        let Some(mirror) = image.mirror(&scheduler.name) else { return };
+        let Some(mirror) = image.mirror(&scheduler.name) else {
+            return;
+        };
         if std::mem::take(&mut needs_refresh) {
             scheduler.refresh_workers(&image);
         }
@@ -109,13 +111,17 @@ impl CopyScheduler {
     fn refresh_workers(&mut self, image: &Image) {
         let mut previous = std::mem::take(&mut self.idle_workers);
         for topic in image.topics_of_mirror(&self.name) {
-            let Ok(local_topic) =
-                self.mirrors.internal_client.replicas.topic(TopicRef::Id(topic.id))
+            let Ok(local_topic) = self
+                .mirrors
+                .internal_client
+                .replicas
+                .topic(TopicRef::Id(topic.id))
             else {
                 continue;
             };
-            for (partition_id, _) in
-                topic.mirrored_partitions().filter(|(_, state)| state.is_read_only())
+            for (partition_id, _) in topic
+                .mirrored_partitions()
+                .filter(|(_, state)| state.is_read_only())
             {
                 let key = (partition_id.topic, partition_id.partition);
                 let Ok(partition) = local_topic.leader_partition(partition_id.partition) else {
@@ -134,7 +140,10 @@ impl CopyScheduler {
             }
         }
         // What is left in `previous` are the partitions that this node no longer copies.
-        self.mirrors.progress.lock().retain(|key, _| !previous.contains_key(key));
+        self.mirrors
+            .progress
+            .lock()
+            .retain(|key, _| !previous.contains_key(key));
     }
 
     /// Starts tasks for the idle partition workers that can make progress now: connecting to the source, submitting state changes to the controller, comparing logs, and fetching. Returns how long to wait before the next call.
@@ -201,13 +210,16 @@ impl CopyScheduler {
 
         // Serve the workers that have waited longest, so that those which keep failing slowly do not starve the others.
         to_prepare.sort_unstable_by_key(|(paused_until, ..)| *paused_until);
-        for (_, key, action) in
-            to_prepare.into_iter().take(ASKED_AT_ONCE.saturating_sub(self.preparing_count))
+        for (_, key, action) in to_prepare
+            .into_iter()
+            .take(ASKED_AT_ONCE.saturating_sub(self.preparing_count))
         {
             let clients = self.source_clients.clone();
             let cluster_id = mirror.cluster_id.clone();
             let rate = mirror.choice.rate;
-            let Some(mut worker) = self.take_worker(key) else { continue };
+            let Some(mut worker) = self.take_worker(key) else {
+                continue;
+            };
             self.preparing_count += 1;
             self.tasks.spawn(async move {
                 steps::run_slow_action(&mut worker, action, clients.as_deref(), &cluster_id, rate)

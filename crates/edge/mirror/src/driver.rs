@@ -16,10 +16,15 @@ pub(crate) async fn run_mirrors(mirrors: Arc<MirrorService>) {
         let image = mirrors.node().image();
         // The source is part of the key, as a mirror can be deleted and created again between two metadata images.
         let desired = Vec::from_iter(
-            image.mirrors().map(|(name, mirror)| (name.to_owned(), mirror.source.clone())),
+            image
+                .mirrors()
+                .map(|(name, mirror)| (name.to_owned(), mirror.source.clone())),
         );
         running.retain(|key, _| desired.contains(key));
-        mirrors.problems.lock().retain(|(name, _), _| image.mirror(name).is_some());
+        mirrors
+            .problems
+            .lock()
+            .retain(|(name, _), _| image.mirror(name).is_some());
 
         for key in desired {
             running.entry(key).or_insert_with_key(|(name, _)| {

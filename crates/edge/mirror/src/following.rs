@@ -29,8 +29,12 @@ const PROMOTION_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(crate) async fn run_sync_loops(mirrors: Arc<MirrorService>, name: String) {
     join_all(
-        [SyncTask::TopicsAndGroups, SyncTask::Acls, SyncTask::ConfigsAndSchemas]
-            .map(|task| run_sync_loop(&mirrors, &name, task)),
+        [
+            SyncTask::TopicsAndGroups,
+            SyncTask::Acls,
+            SyncTask::ConfigsAndSchemas,
+        ]
+        .map(|task| run_sync_loop(&mirrors, &name, task)),
     )
     .await;
 }
@@ -43,7 +47,9 @@ async fn run_sync_loop(mirrors: &MirrorService, name: &str, task: SyncTask) {
     loop {
         let image = mirrors.node().image();
         let started = Deadline::after(Duration::ZERO);
-        let Some(mirror) = image.mirror(name) else { return };
+        let Some(mirror) = image.mirror(name) else {
+            return;
+        };
         let is_controller = mirrors.node().quorum_status().leader == Some(mirrors.node().id);
 
         // A sync with a source that hangs must not outlast a forced promotion.
@@ -139,7 +145,14 @@ async fn sync_once(
         };
         source.cluster.refresh_brokers().await.err_to_string()?;
         source.ensure_cluster_id(&mirror.cluster_id)?;
-        Ok((source, mirrors.local_clients.connect().await.map_err(|error| error.message)?))
+        Ok((
+            source,
+            mirrors
+                .local_clients
+                .connect()
+                .await
+                .map_err(|error| error.message)?,
+        ))
     };
     let sync = match connecting.await {
         Ok((source, local)) => SyncContext {
@@ -177,13 +190,15 @@ async fn sync_once(
                 return promotion::final_sync_and_release(&sync, cache).await;
             }
             problems.extend(
-                groups::sync_group_offsets(&sync, cache, SyncKind::Periodic).await.problems,
+                groups::sync_group_offsets(&sync, cache, SyncKind::Periodic)
+                    .await
+                    .problems,
             );
             problems
         }
-        (_, SyncTask::Acls) => {
-            acls::sync_acls(&sync, SyncKind::Periodic).await.unwrap_or_else(|problem| vec![problem])
-        }
+        (_, SyncTask::Acls) => acls::sync_acls(&sync, SyncKind::Periodic)
+            .await
+            .unwrap_or_else(|problem| vec![problem]),
         (_, SyncTask::ConfigsAndSchemas) => {
             let mut problems = selection_warnings(&sync).await;
             problems.extend(settings::sync_topic_configs(&sync).await);
@@ -198,9 +213,13 @@ async fn selection_warnings(sync: &SyncContext<'_>) -> Vec<String> {
     let choice = &sync.mirror.choice;
     let mut problems = Vec::new();
     let mut check = |kind: &str, patterns: &[String], names: Vec<&str>| {
-        problems.extend(patterns::unmatched_patterns(patterns, &names).into_iter().map(
-            |pattern| format!("'{pattern}' matches no {kind} that the source shows to this user"),
-        ));
+        problems.extend(
+            patterns::unmatched_patterns(patterns, &names)
+                .into_iter()
+                .map(|pattern| {
+                    format!("'{pattern}' matches no {kind} that the source shows to this user")
+                }),
+        );
     };
     let mut skipped = Vec::new();
     if let Ok(topics) = sync.source.cluster.topics().await {
@@ -212,7 +231,11 @@ async fn selection_warnings(sync: &SyncContext<'_>) -> Vec<String> {
     if !choice.groups.is_empty()
         && let Ok(groups) = sync.source_admin().list_groups_on_brokers(false).await
     {
-        check("group", &choice.groups, groups.iter().map(|group| &*group.id).collect());
+        check(
+            "group",
+            &choice.groups,
+            groups.iter().map(|group| &*group.id).collect(),
+        );
     }
     [problems, skipped].concat()
 }

@@ -43,14 +43,19 @@ pub use self::status::{PartitionStatus, Status};
 /// Starts mirroring on this node, and registers its handlers for admin and inter-node requests. `outbound_env` is the `Env` without the TLS between nodes, for connections to source clusters.
 pub fn attach(gateway: &Gateway, outbound_env: Env) {
     let mirrors = Arc::new(MirrorService::new(gateway, outbound_env));
-    gateway.internal_client().router.serve(&mirrors, status::handle_report_request);
+    gateway
+        .internal_client()
+        .router
+        .serve(&mirrors, status::handle_report_request);
     gateway.internal_client().router.serve(
         &mirrors,
         |mirrors: Arc<MirrorService>, _: KeysRequest| {
             std::future::ready(Ok(NodeKeys::of(&mirrors.internal_client.guard)))
         },
     );
-    gateway.internal_client().spawn(driver::run_mirrors(mirrors.clone()));
+    gateway
+        .internal_client()
+        .spawn(driver::run_mirrors(mirrors.clone()));
     gateway.attach_extension(&mirrors);
 
     insight::register_protocol(gateway, mirrors);

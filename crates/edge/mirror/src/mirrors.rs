@@ -84,13 +84,19 @@ impl MirrorService {
     }
 
     pub(crate) async fn connect_source(&self, source: &str) -> std::result::Result<Source, String> {
-        Source::connect(&self.outbound_env, self.node().config().mirror_sources_dir.clone(), source)
-            .await
+        Source::connect(
+            &self.outbound_env,
+            self.node().config().mirror_sources_dir.clone(),
+            source,
+        )
+        .await
     }
 
     pub(crate) fn begin_fetch(&self, name: &str, source_node: i32) -> PendingFetch<'_> {
         let key = (name.to_owned(), source_node);
-        self.fetch_sent_ms.lock().insert(key.clone(), self.internal_client.now_ms());
+        self.fetch_sent_ms
+            .lock()
+            .insert(key.clone(), self.internal_client.now_ms());
         PendingFetch { mirrors: self, key }
     }
 
@@ -101,16 +107,24 @@ impl MirrorService {
         topic: TopicId,
         partition: i32,
     ) -> Progress {
-        let mut progress =
-            self.progress.lock().get(&(topic, partition)).cloned().unwrap_or_default();
+        let mut progress = self
+            .progress
+            .lock()
+            .get(&(topic, partition))
+            .cloned()
+            .unwrap_or_default();
 
-        let key = progress.source_node.map(|node| (mirror_name.to_owned(), node));
+        let key = progress
+            .source_node
+            .map(|node| (mirror_name.to_owned(), node));
         let sent_ms = key.and_then(|key| self.fetch_sent_ms.lock().get(&key).copied());
         if let Some(sent_ms) = sent_ms.into_iter().chain(progress.checking_since_ms).min()
             && let silent_ms @ SILENCE_MS.. = self.internal_client.now_ms() - sent_ms
         {
-            progress.problem =
-                Some(format!("the source has not answered for {} s", silent_ms / 1_000));
+            progress.problem = Some(format!(
+                "the source has not answered for {} s",
+                silent_ms / 1_000
+            ));
             progress.failing_since_ms.get_or_insert(sent_ms);
         }
         progress
@@ -118,7 +132,8 @@ impl MirrorService {
 
     /// Submits a change of a mirror, and returns once this node has applied it.
     pub(crate) async fn submit_change(&self, name: &str, change: MirrorChange) -> Result<()> {
-        self.submit_change_as(&SubmitMode::Apply, name, change).await
+        self.submit_change_as(&SubmitMode::Apply, name, change)
+            .await
     }
 
     /// Like [`MirrorService::submit_change`], for a user's request.
@@ -128,9 +143,10 @@ impl MirrorService {
         name: &str,
         change: MirrorChange,
     ) -> Result<()> {
-        self.submit(
-            intent.wrap(Operation::Mirror(MirrorOperation::Change(name.to_owned(), change))),
-        )
+        self.submit(intent.wrap(Operation::Mirror(MirrorOperation::Change(
+            name.to_owned(),
+            change,
+        ))))
         .await
     }
 
@@ -139,7 +155,8 @@ impl MirrorService {
         &self,
         steps: Vec<(PartitionAtEpoch, MirrorStep)>,
     ) -> Result<()> {
-        self.submit(Operation::Mirror(MirrorOperation::Steps(steps))).await
+        self.submit(Operation::Mirror(MirrorOperation::Steps(steps)))
+            .await
     }
 
     /// Submits an operation to the controller, and waits for it. A rejection becomes [`Kind::Conflict`].
@@ -154,13 +171,24 @@ impl MirrorService {
     pub(crate) fn set_problems(&self, name: &str, task: SyncTask, messages: Vec<String>) {
         let mut problems = self.problems.lock();
         let previous = problems.entry((name.to_owned(), task)).or_default();
-        for problem in
-            messages.iter().filter(|problem| !previous.messages.contains(problem)).take(10)
+        for problem in messages
+            .iter()
+            .filter(|problem| !previous.messages.contains(problem))
+            .take(10)
         {
-            tracing::warn!(mirror = name, problem, "the mirror cannot follow its source");
+            tracing::warn!(
+                mirror = name,
+                problem,
+                "the mirror cannot follow its source"
+            );
         }
 
-        let since_ms = previous.since_ms.unwrap_or_else(|| self.internal_client.now_ms());
-        *previous = Problems { since_ms: (!messages.is_empty()).then_some(since_ms), messages };
+        let since_ms = previous
+            .since_ms
+            .unwrap_or_else(|| self.internal_client.now_ms());
+        *previous = Problems {
+            since_ms: (!messages.is_empty()).then_some(since_ms),
+            messages,
+        };
     }
 }

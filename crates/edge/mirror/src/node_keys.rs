@@ -88,14 +88,22 @@ impl KeysInUse {
 
     /// Returns the reason to postpone revoking a certificate key: a node uses the key, or a node that is down may use it. `subject` is the certificate's, and empty if it is unknown.
     pub(crate) fn reason_to_postpone(&self, key_id: &str, subject: &str) -> Option<String> {
-        if let Some((node, _)) = self.by_node.iter().find(|(_, keys)| keys.0.contains_key(key_id)) {
-            return Some(format!("node {node} uses it; give that node a new key and certificate"));
+        if let Some((node, _)) = self
+            .by_node
+            .iter()
+            .find(|(_, keys)| keys.0.contains_key(key_id))
+        {
+            return Some(format!(
+                "node {node} uses it; give that node a new key and certificate"
+            ));
         }
 
         let mut node_subjects = self.by_node.values().flat_map(|keys| keys.0.values());
         let node = if subject.is_empty() {
             // Without a subject, the key could be that of any node that is down and has never reported its keys.
-            self.fenced_nodes.iter().find(|node| !self.by_node.contains_key(*node))?
+            self.fenced_nodes
+                .iter()
+                .find(|node| !self.by_node.contains_key(*node))?
         } else if node_subjects.any(|node_subject| node_subject == subject) {
             // The certificate has a node's subject, and a node that is down may have changed its key since it reported.
             self.fenced_nodes.first()?
@@ -109,7 +117,14 @@ impl KeysInUse {
 }
 
 async fn request_node_keys(client: &InternalClient, node: NodeId) -> (NodeId, Option<NodeKeys>) {
-    (node, client.router.call_node(node, &KeysRequest, KEYS_WAIT).await.ok())
+    (
+        node,
+        client
+            .router
+            .call_node(node, &KeysRequest, KEYS_WAIT)
+            .await
+            .ok(),
+    )
 }
 
 #[cfg(test)]
@@ -131,7 +146,11 @@ mod tests {
     #[test]
     fn the_key_of_any_node_waits_even_if_that_node_is_down() {
         for keys in [with_down(&[]), with_down(&[2])] {
-            assert!(keys.reason_to_postpone("old", "").unwrap().starts_with("node 2 uses it"));
+            assert!(
+                keys.reason_to_postpone("old", "")
+                    .unwrap()
+                    .starts_with("node 2 uses it")
+            );
         }
         assert_eq!(with_down(&[]).reason_to_postpone("older", WILDCARD), None);
     }

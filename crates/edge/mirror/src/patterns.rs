@@ -7,7 +7,9 @@ use crate::limits::{PATTERN_BYTES_MAX, PATTERNS_MAX};
 /// Whether one of the patterns matches the whole name.
 #[must_use]
 pub fn matches(patterns: &[String], name: &str) -> bool {
-    patterns.iter().any(|pattern| matches_glob(&pattern.replace(".*", "*"), name))
+    patterns
+        .iter()
+        .any(|pattern| matches_glob(&pattern.replace(".*", "*"), name))
 }
 
 /// Whether a mirror copies a topic. The names of a broker's own topics begin with two underscores.
@@ -36,9 +38,14 @@ pub(crate) fn selects_all_with_prefix(choice: &Choice, prefix: &str) -> bool {
 pub(crate) fn unmatched_patterns<'a>(patterns: &'a [String], names: &[&str]) -> Vec<&'a String> {
     let is_used = |pattern: &String| {
         matches!(pattern.as_str(), "*" | ".*")
-            || names.iter().any(|name| matches(std::slice::from_ref(pattern), name))
+            || names
+                .iter()
+                .any(|name| matches(std::slice::from_ref(pattern), name))
     };
-    patterns.iter().filter(|pattern| !is_used(pattern)).collect()
+    patterns
+        .iter()
+        .filter(|pattern| !is_used(pattern))
+        .collect()
 }
 
 /// Whether a mirror copies the offsets of a group.
@@ -59,7 +66,9 @@ pub(crate) fn validate_selection(choice: &Choice) -> Result<(), String> {
 
     for (patterns, is_allowed) in kinds {
         if patterns.len() > PATTERNS_MAX {
-            return Err(format!("A mirror has at most {PATTERNS_MAX} patterns of a kind."));
+            return Err(format!(
+                "A mirror has at most {PATTERNS_MAX} patterns of a kind."
+            ));
         }
         let is_invalid = |pattern: &&String| {
             pattern.is_empty()
@@ -97,7 +106,11 @@ mod tests {
             ("a*b*c*d", "a1b2c3d", true),
             ("*é*", "café!", true),
         ] {
-            assert_eq!(matches(&[pattern.to_owned()], name), expected, "{pattern} on {name}");
+            assert_eq!(
+                matches(&[pattern.to_owned()], name),
+                expected,
+                "{pattern} on {name}"
+            );
         }
     }
 
@@ -106,7 +119,11 @@ mod tests {
         for pattern in ["", "^orders$", "a|b", "orders\\..*", "a+"] {
             let topics = vec![pattern.to_owned()];
             assert!(
-                validate_selection(&Choice { topics, ..Choice::default() }).is_err(),
+                validate_selection(&Choice {
+                    topics,
+                    ..Choice::default()
+                })
+                .is_err(),
                 "{pattern}"
             );
         }

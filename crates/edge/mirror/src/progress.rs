@@ -30,7 +30,8 @@ pub(crate) struct Progress {
 impl Progress {
     /// The offsets that a copy with this end lacks.
     pub(crate) fn lag(&self, end: i64) -> Option<i64> {
-        self.source_end.map(|source_end| source_end.saturating_sub(end).max(0))
+        self.source_end
+            .map(|source_end| source_end.saturating_sub(end).max(0))
     }
 
     /// The time from which on the copy may lack records.

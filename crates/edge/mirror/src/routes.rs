@@ -44,7 +44,16 @@ struct Mirror {
 }
 
 impl From<Status> for Mirror {
-    fn from(Status { name, source, stage, choice, problems, partitions }: Status) -> Mirror {
+    fn from(
+        Status {
+            name,
+            source,
+            stage,
+            choice,
+            problems,
+            partitions,
+        }: Status,
+    ) -> Mirror {
         Mirror {
             name,
             source,
@@ -59,15 +68,21 @@ impl From<Status> for Mirror {
 
 async fn list(call: Call, (): ()) -> Result<Json<All<Mirror>>> {
     let mirrors = MirrorAdmin::new(call.agent.clone()).list(None).await?;
-    Ok(Json(All { items: mirrors.into_iter().map(Mirror::from).collect() }))
+    Ok(Json(All {
+        items: mirrors.into_iter().map(Mirror::from).collect(),
+    }))
 }
 
 async fn pause(call: Call, (): ()) -> Result<()> {
-    MirrorAdmin::new(call.agent.clone()).pause(call.path_param("mirror")).await?;
+    MirrorAdmin::new(call.agent.clone())
+        .pause(call.path_param("mirror"))
+        .await?;
     Ok(())
 }
 
 async fn resume(call: Call, (): ()) -> Result<()> {
-    MirrorAdmin::new(call.agent.clone()).resume(call.path_param("mirror"), Gaps::Stop).await?;
+    MirrorAdmin::new(call.agent.clone())
+        .resume(call.path_param("mirror"), Gaps::Stop)
+        .await?;
     Ok(())
 }

@@ -38,7 +38,9 @@ pub(crate) struct Source {
 
 /// Fails unless a mirror or a source can have this name.
 pub(crate) fn check_name(name: &str) -> Result<(), String> {
-    let is_plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-".contains(&byte));
+    let is_plain = name
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || b"_-".contains(&byte));
     if is_plain && (1..=NAME_BYTES_MAX).contains(&name.len()) {
         Ok(())
     } else {
@@ -75,8 +77,10 @@ impl Source {
             )?;
             Ok((Arc::new(file), bootstrap, resolved))
         });
-        let (file, bootstrap, (env, credentials)) =
-            reading.await.map_err(|error| error.to_string())?.map_err(describe_settings_error)?;
+        let (file, bootstrap, (env, credentials)) = reading
+            .await
+            .map_err(|error| error.to_string())?
+            .map_err(describe_settings_error)?;
 
         let options = ClientOptions {
             login: credentials,
@@ -85,13 +89,18 @@ impl Source {
             metadata_age_max: Duration::from_secs(30),
             ..ClientOptions::named(file.get("client.id").unwrap_or("walser-mirror"))
         };
-        let cluster =
-            Cluster::connect(&env, &bootstrap, options).await.map_err(|error| error.to_string())?;
+        let cluster = Cluster::connect(&env, &bootstrap, options)
+            .await
+            .map_err(|error| error.to_string())?;
         // Kafka lists no brokers for some seconds after it was paused, and no cluster id either.
         if cluster.info().brokers.is_empty() {
             return Err("the source names no live broker".to_owned());
         }
-        Ok(Source { cluster, outbound_env: outbound_env.clone(), file })
+        Ok(Source {
+            cluster,
+            outbound_env: outbound_env.clone(),
+            file,
+        })
     }
 
     /// The id of the cluster that has responded last.
@@ -115,7 +124,11 @@ impl Source {
     /// Rejects a source cluster that lacks the APIs, the authorizer or the schema registry for what the mirror selects in `choice`. Missing permissions are not checked, as the mirror's status reports them.
     #[env::boxed]
     pub(crate) async fn check_capabilities(&self, choice: &Choice) -> Result<(), String> {
-        let node = self.cluster.connect_to_any().await.map_err(|error| error.to_string())?;
+        let node = self
+            .cluster
+            .connect_to_any()
+            .await
+            .map_err(|error| error.to_string())?;
         let mut missing = vec![
             missing_api::<FetchRequest>(&node, FETCH_WITH_EPOCH),
             missing_api::<MetadataRequest>(&node, METADATA_WITH_EPOCH),
@@ -167,10 +180,14 @@ impl Source {
             }));
         }
 
-        let Source { outbound_env, file, .. } = self.clone();
+        let Source {
+            outbound_env, file, ..
+        } = self.clone();
         let reading = env::blocking(move || {
-            let access =
-                file.registry(&outbound_env).map_err(describe_settings_error)?.unwrap_or_default();
+            let access = file
+                .registry(&outbound_env)
+                .map_err(describe_settings_error)?
+                .unwrap_or_default();
             RegistryClient::for_url(&outbound_env, "schema.registry.url", &access)
                 .map_err(|error| error.to_string())
         });
@@ -197,7 +214,9 @@ fn describe_settings_error(error: ClientSettingsError) -> String {
 /// Names a request that a node does not have in this version or a later one.
 fn missing_api<R: Request>(node: &Connection, version_min: i16) -> Option<String> {
     let version_min = version_min.max(*R::VERSIONS.start());
-    let has_it = node.version::<R>().is_ok_and(|version| version >= version_min);
+    let has_it = node
+        .version::<R>()
+        .is_ok_and(|version| version >= version_min);
     (!has_it).then(|| format!("{} v{version_min}", R::KEY.name()))
 }
 

@@ -41,7 +41,11 @@ pub struct Status {
 
 /// One partition of a mirror.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "http", derive(schemars::JsonSchema), schemars(rename = "MirrorPartition"))]
+#[cfg_attr(
+    feature = "http",
+    derive(schemars::JsonSchema),
+    schemars(rename = "MirrorPartition")
+)]
 pub struct PartitionStatus {
     /// The topic.
     pub topic: String,
@@ -119,17 +123,27 @@ impl MirrorService {
             return Vec::new();
         };
 
-        let name = topic.mirror.as_ref().map_or("", |mirrored| &mirrored.mirror);
-        let reports =
-            local_topic.local_partitions().into_iter().filter(|replica| replica.is_mirror()).map(
-                |replica| {
-                    let index = replica.id().index;
-                    let end = replica.high_watermark();
-                    let mut progress = self.progress_of(name, topic.id, index);
-                    progress.has_open_transaction |= replica.last_stable_offset() < end;
-                    (index, LeaderReport { end: end.0, progress })
-                },
-            );
+        let name = topic
+            .mirror
+            .as_ref()
+            .map_or("", |mirrored| &mirrored.mirror);
+        let reports = local_topic
+            .local_partitions()
+            .into_iter()
+            .filter(|replica| replica.is_mirror())
+            .map(|replica| {
+                let index = replica.id().index;
+                let end = replica.high_watermark();
+                let mut progress = self.progress_of(name, topic.id, index);
+                progress.has_open_transaction |= replica.last_stable_offset() < end;
+                (
+                    index,
+                    LeaderReport {
+                        end: end.0,
+                        progress,
+                    },
+                )
+            });
         reports.collect()
     }
 
@@ -140,7 +154,9 @@ impl MirrorService {
         name: &str,
     ) -> HashSet<(TopicId, i32)> {
         let (by_partition, _) = self.collect_reports(image, name).await;
-        let verified = by_partition.into_iter().filter(|(_, report)| report.progress.is_verified);
+        let verified = by_partition
+            .into_iter()
+            .filter(|(_, report)| report.progress.is_verified);
         verified.map(|(partition, _)| partition).collect()
     }
 
@@ -152,12 +168,21 @@ impl MirrorService {
         name: &str,
     ) -> (HashMap<(TopicId, i32), LeaderReport>, Vec<String>) {
         let request = ReportRequest(name.to_owned());
-        let requests = image.brokers().filter(|broker| !broker.fenced).map(|broker| {
-            self.internal_client.router.call_node(broker.id, &request, REPORT_TIMEOUT)
-        });
+        let requests = image
+            .brokers()
+            .filter(|broker| !broker.fenced)
+            .map(|broker| {
+                self.internal_client
+                    .router
+                    .call_node(broker.id, &request, REPORT_TIMEOUT)
+            });
         let mut by_partition = HashMap::new();
         let mut problems = Vec::new();
-        for report in join_all(Vec::from_iter(requests)).await.into_iter().flatten() {
+        for report in join_all(Vec::from_iter(requests))
+            .await
+            .into_iter()
+            .flatten()
+        {
             by_partition.extend(report.partitions);
             problems.extend(report.problems);
         }
@@ -187,7 +212,14 @@ impl MirrorService {
         for topic in image.topics_of_mirror(name) {
             partitions.extend(topic.mirrored_partitions().map(|(id, state)| {
                 let report = leader_reports.remove(&(id.topic, id.partition));
-                partition_status(&topic.name, id.partition, mirror.stage, state, report, now_ms)
+                partition_status(
+                    &topic.name,
+                    id.partition,
+                    mirror.stage,
+                    state,
+                    report,
+                    now_ms,
+                )
             }));
         }
         let source = mirror.source.clone();
@@ -252,12 +284,21 @@ fn partition_status(
         MirrorPhase::Open(seal) => {
             let end = Some(seal.end);
             let lag = Some(seal.source_end.saturating_sub(seal.end));
-            PartitionStatus { end, lag, lag_seconds: None, ..status("promoted", None) }
+            PartitionStatus {
+                end,
+                lag,
+                lag_seconds: None,
+                ..status("promoted", None)
+            }
         }
         MirrorPhase::Stopped(reason) => status("stopped", Some(reason.clone())),
-        MirrorPhase::Sealed(_) => {
-            status("sealed", progress.problem.clone().filter(|_| stage == MirrorStage::Opening))
-        }
+        MirrorPhase::Sealed(_) => status(
+            "sealed",
+            progress
+                .problem
+                .clone()
+                .filter(|_| stage == MirrorStage::Opening),
+        ),
         _ if stage == MirrorStage::Paused => status("paused", None),
         _ if progress.problem.is_some() => status("waiting", progress.problem.clone()),
         _ => status("copying", None),
@@ -272,8 +313,10 @@ impl Inspect for MirrorService {
         let is_stalled = |name: &str| {
             image.mirrored_partitions(name).any(|(id, state)| {
                 matches!(state.phase, MirrorPhase::Copying | MirrorPhase::Skipping)
-                    && self
-                        .has_lasted(self.progress_of(name, id.topic, id.partition).failing_since_ms)
+                    && self.has_lasted(
+                        self.progress_of(name, id.topic, id.partition)
+                            .failing_since_ms,
+                    )
             })
         };
         let stalled = image
@@ -284,7 +327,9 @@ impl Inspect for MirrorService {
 
     fn incomplete_mirrors(&self) -> Vec<String> {
         let problems = self.problems.lock();
-        let lasting = problems.iter().filter(|(_, problems)| self.has_lasted(problems.since_ms));
+        let lasting = problems
+            .iter()
+            .filter(|(_, problems)| self.has_lasted(problems.since_ms));
         lasting.map(|((name, _), _)| name.clone()).collect()
     }
 
@@ -312,8 +357,11 @@ impl Inspect for MirrorService {
                         // A lag of zero is only reported while the source responds, because it may be out of date otherwise.
                         reader.backlog.waiting =
                             progress.lag(end).filter(|lag| *lag > 0 || is_current);
-                        reader.backlog.oldest =
-                            if is_current { None } else { progress.complete_until() };
+                        reader.backlog.oldest = if is_current {
+                            None
+                        } else {
+                            progress.complete_until()
+                        };
                         // The mirror counts as one connected consumer, unless it is paused.
                         reader.backlog.consumers =
                             Some((mirror.stage != MirrorStage::Paused).into());

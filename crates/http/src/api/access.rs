@@ -106,11 +106,17 @@ fn snake_case(name: &str) -> String {
 }
 
 fn action_names() -> Vec<String> {
-    Action::ALL.iter().map(|action| snake_case(action.name())).collect()
+    Action::ALL
+        .iter()
+        .map(|action| snake_case(action.name()))
+        .collect()
 }
 
 fn resource_type_names() -> Vec<String> {
-    ResourceKind::ALL.iter().map(|kind| snake_case(kind.name())).collect()
+    ResourceKind::ALL
+        .iter()
+        .map(|kind| snake_case(kind.name()))
+        .collect()
 }
 
 /// Parses the names of an action and a resource type, as the API spells them.
@@ -120,7 +126,10 @@ fn parse_action_and_resource<'a>(
     name: &'a str,
 ) -> Result<(Action, Resource<'a>)> {
     let action = Action::named(action).ok_or_else(|| {
-        invalid(format!("The action must be one of {}.", action_names().join(", ")))
+        invalid(format!(
+            "The action must be one of {}.",
+            action_names().join(", ")
+        ))
     })?;
     match ResourceKind::named(kind) {
         Some(ResourceKind::Cluster) => Ok((action, Resource::CLUSTER)),
@@ -162,13 +171,18 @@ pub(crate) async fn list_users(call: Call, (): ()) -> Result<Json<List<User>>> {
         name: name.clone(),
         mechanisms: credentials.keys().map(|hash| hash.mechanism()).collect(),
     });
-    Ok(Json(List { items: users.collect() }))
+    Ok(Json(List {
+        items: users.collect(),
+    }))
 }
 
 /// Creates a user or sets its password. By default, a changed password ends the user's connections and tokens.
 pub(crate) async fn set_user(
     call: Call,
-    Json(Password { password, disconnect }): Json<Password>,
+    Json(Password {
+        password,
+        disconnect,
+    }): Json<Password>,
 ) -> Result<()> {
     if password.is_empty() {
         return Err(invalid("The password is empty."));
@@ -184,7 +198,11 @@ pub(crate) async fn set_user(
             policy.users().contains_key(&user) && !policy.has_password(&user, password.as_bytes())
         };
         let mut changes = PolicyChange::set_password(&user, &password, salt);
-        changes.extend(disconnect.unwrap_or_else(is_password_changed).then_some(end_sessions));
+        changes.extend(
+            disconnect
+                .unwrap_or_else(is_password_changed)
+                .then_some(end_sessions),
+        );
         Ok(changes)
     };
     let changes = call.app.run_blocking(hash_password).await?;
@@ -196,7 +214,9 @@ pub(crate) async fn preview_user_deletion(
     call: Call,
     (): (),
 ) -> Result<Json<insight::access::UserRemains>> {
-    Ok(Json(insight::access::preview_user_deletion(&call.agent, call.path_param("user")).await?))
+    Ok(Json(
+        insight::access::preview_user_deletion(&call.agent, call.path_param("user")).await?,
+    ))
 }
 
 pub(crate) async fn delete_user(call: Call, (): ()) -> Result<()> {
@@ -210,14 +230,26 @@ pub(crate) async fn list_acls(call: Call, (): ()) -> Result<Json<List<Acl>>> {
     let acls = policy.acls().iter().map(|acl| Acl {
         principal: acl.principal.clone(),
         host: acl.host.clone(),
-        permission: if acl.allows { Permission::Allow } else { Permission::Deny },
+        permission: if acl.allows {
+            Permission::Allow
+        } else {
+            Permission::Deny
+        },
         action: snake_case(acl.action.name()),
         resource_type: snake_case(acl.kind.name()),
         name: acl.name.clone(),
-        pattern: if acl.is_prefix { Pattern::Prefixed } else { Pattern::Literal },
-        problem: acl.find_mistake(&config.security.super_users).map(|defect| defect.to_string()),
+        pattern: if acl.is_prefix {
+            Pattern::Prefixed
+        } else {
+            Pattern::Literal
+        },
+        problem: acl
+            .find_mistake(&config.security.super_users)
+            .map(|defect| defect.to_string()),
     });
-    Ok(Json(List { items: acls.collect() }))
+    Ok(Json(List {
+        items: acls.collect(),
+    }))
 }
 
 /// Adds an ACL. Rejects one with a defect that would keep it from working as it seems to.
@@ -232,7 +264,14 @@ pub(crate) async fn add_acl(call: Call, Json(acl): Json<Acl>) -> Result<()> {
 
 pub(crate) async fn remove_acl(call: Call, Query(acl): Query<Acl>) -> Result<()> {
     let broker_acl = acl.into_broker_acl()?;
-    if !call.gateway().guard().policy().acls().iter().any(|stored| *stored == broker_acl) {
+    if !call
+        .gateway()
+        .guard()
+        .policy()
+        .acls()
+        .iter()
+        .any(|stored| *stored == broker_acl)
+    {
         return Err(no_such("ACL", broker_acl));
     }
     apply_policy_changes(&call, vec![PolicyChange::RemoveAcl(broker_acl)]).await
@@ -260,7 +299,8 @@ pub(crate) async fn test_permission(
 pub(crate) async fn list_quotas(call: Call, (): ()) -> Result<Json<List<Quota>>> {
     let policy = call.gateway().guard().policy();
     let display_name = |name: &Option<EntityName>| {
-        name.as_ref().map(|name| name.text().unwrap_or(DEFAULT_ENTITY).to_owned())
+        name.as_ref()
+            .map(|name| name.text().unwrap_or(DEFAULT_ENTITY).to_owned())
     };
     let quotas = policy.quotas().iter().flat_map(|(entity, rates)| {
         rates.iter().map(|(kind, rate)| Quota {
@@ -272,7 +312,9 @@ pub(crate) async fn list_quotas(call: Call, (): ()) -> Result<Json<List<Quota>>>
             problem: entity.find_mistake().map(|defect| defect.to_string()),
         })
     });
-    Ok(Json(List { items: quotas.collect() }))
+    Ok(Json(List {
+        items: quotas.collect(),
+    }))
 }
 
 /// Sets one quota of a user, client id or address, or removes it if its value is null.
@@ -280,7 +322,11 @@ pub(crate) async fn set_quota(call: Call, Json(quota): Json<Quota>) -> Result<()
     let kind_names = || QuotaKind::ALL.map(QuotaKind::name).join(", ");
     let kind = QuotaKind::from_name(&quota.kind)
         .ok_or_else(|| invalid(format!("The kind must be one of {}.", kind_names())))?;
-    let parts = [("user", &quota.user), ("client-id", &quota.client_id), ("ip", &quota.ip)];
+    let parts = [
+        ("user", &quota.user),
+        ("client-id", &quota.client_id),
+        ("ip", &quota.ip),
+    ];
     // `<default>` means the default entity, unless the client repeats the `problem` of a listed quota that has this literal name.
     let is_literal_name = |name: &&str| *name != DEFAULT_ENTITY || quota.problem.is_some();
     let parts = parts.map(|(entity_type, name)| {
@@ -294,8 +340,10 @@ pub(crate) async fn set_quota(call: Call, Json(quota): Json<Quota>) -> Result<()
     } else {
         // A stored quota is removed by the name that the list shows, however odd that is. Any other name is normalized.
         let policy = call.gateway().guard().policy();
-        let is_stored =
-            policy.quotas().get(&literal_entity).is_some_and(|rates| rates.contains_key(&kind));
+        let is_stored = policy
+            .quotas()
+            .get(&literal_entity)
+            .is_some_and(|rates| rates.contains_key(&kind));
         if is_stored || quota.problem.is_some() {
             literal_entity
         } else {
@@ -304,7 +352,11 @@ pub(crate) async fn set_quota(call: Call, Json(quota): Json<Quota>) -> Result<()
     };
     apply_policy_changes(
         &call,
-        vec![PolicyChange::SetQuota { entity, kind, rate: quota.value.map(Rate::new) }],
+        vec![PolicyChange::SetQuota {
+            entity,
+            kind,
+            rate: quota.value.map(Rate::new),
+        }],
     )
     .await
 }

@@ -96,7 +96,15 @@ pub(crate) async fn describe_balance(
     };
 
     let ids = |nodes: Vec<NodeId>| nodes.iter().map(|node| node.0).collect();
-    let to_move = |PartitionMove { topic, partition, from, to, bytes, copied, reason }| Move {
+    let to_move = |PartitionMove {
+                       topic,
+                       partition,
+                       from,
+                       to,
+                       bytes,
+                       copied,
+                       reason,
+                   }| Move {
         topic,
         partition,
         from: ids(from),
@@ -112,7 +120,12 @@ pub(crate) async fn describe_balance(
         rebalancing: overview.is_evening,
         obstacle: overview.obstacle,
         nodes: overview.nodes.into_iter().map(to_node_load).collect(),
-        moves: overview.running.into_iter().chain(overview.planned).map(to_move).collect(),
+        moves: overview
+            .running
+            .into_iter()
+            .chain(overview.planned)
+            .map(to_move)
+            .collect(),
         running: overview.running_count,
         planned: overview.planned_count,
         bytes_left: overview.bytes_left,
@@ -120,15 +133,24 @@ pub(crate) async fn describe_balance(
 }
 
 pub(crate) async fn rebalance(call: Call, (): ()) -> Result<()> {
-    Ok(call.agent.send_balancer_command(BalanceCommand::Rebalance).await?)
+    Ok(call
+        .agent
+        .send_balancer_command(BalanceCommand::Rebalance)
+        .await?)
 }
 
 pub(crate) async fn pause_balancer(call: Call, (): ()) -> Result<()> {
-    Ok(call.agent.send_balancer_command(BalanceCommand::Pause(true)).await?)
+    Ok(call
+        .agent
+        .send_balancer_command(BalanceCommand::Pause(true))
+        .await?)
 }
 
 pub(crate) async fn resume_balancer(call: Call, (): ()) -> Result<()> {
-    Ok(call.agent.send_balancer_command(BalanceCommand::Pause(false)).await?)
+    Ok(call
+        .agent
+        .send_balancer_command(BalanceCommand::Pause(false))
+        .await?)
 }
 
 pub(crate) async fn drain_node(call: Call, (): ()) -> Result<()> {
@@ -146,12 +168,17 @@ pub(crate) async fn remove_node(call: Call, (): ()) -> Result<()> {
 /// Tells the balancer whether the node in the path serves, is drained of its leaders, or leaves the cluster.
 async fn set_node_state(call: &Call, state: ServiceState) -> Result<()> {
     let node = call.integer_path_param("node")?;
-    Ok(call.agent.send_balancer_command(BalanceCommand::Serve(NodeId(node), state)).await?)
+    Ok(call
+        .agent
+        .send_balancer_command(BalanceCommand::Serve(NodeId(node), state))
+        .await?)
 }
 
 /// Has the balancer begin to change the replication factor of the topic in the path.
 pub(crate) async fn set_replication_factor(call: Call, Json(request): Json<Factor>) -> Result<()> {
-    let command =
-        BalanceCommand::Factor(call.path_param("topic").to_owned(), request.replication_factor);
+    let command = BalanceCommand::Factor(
+        call.path_param("topic").to_owned(),
+        request.replication_factor,
+    );
     Ok(call.agent.send_balancer_command(command).await?)
 }

@@ -50,7 +50,10 @@ impl PartitionAssignment {
         let Some(key) = key else {
             // The records without a key share one random partition.
             let partitions = assign_partitions(records, &env.random.id(), topic.partitions.len());
-            return Ok(PartitionAssignment { key: None, partitions });
+            return Ok(PartitionAssignment {
+                key: None,
+                partitions,
+            });
         };
 
         let assignment_for = |earlier_growths, partition_count| PartitionAssignment {
@@ -68,7 +71,10 @@ impl PartitionAssignment {
                 }
             }
         }
-        Ok(assignment_for(topic.partition_increases.len(), topic.partitions.len()))
+        Ok(assignment_for(
+            topic.partition_increases.len(),
+            topic.partitions.len(),
+        ))
     }
 
     /// Asks the partitions which batches earlier attempts with this idempotency key have stored, so that a retry can form the same batches. Returns whether there are any.
@@ -77,7 +83,9 @@ impl PartitionAssignment {
         agent: &Agent,
         topic: &TopicImage,
     ) -> Result<bool> {
-        let Some(key) = &self.key else { return Ok(false) };
+        let Some(key) = &self.key else {
+            return Ok(false);
+        };
         let requests = self
             .partitions
             .keys()
@@ -86,7 +94,10 @@ impl PartitionAssignment {
         for (records, batch_lens) in self.partitions.values_mut().zip(responses) {
             records.stored_batch_lens = batch_lens;
         }
-        Ok(self.partitions.values().any(|records| !records.stored_batch_lens.is_empty()))
+        Ok(self
+            .partitions
+            .values()
+            .any(|records| !records.stored_batch_lens.is_empty()))
     }
 }
 
@@ -106,7 +117,10 @@ impl PartitionRecords {
                 bytes += max_encoded_size(&records[**index]);
                 bytes <= bytes_max
             });
-            let len = stored_lens.next().unwrap_or_else(|| fitting.count()).clamp(1, rest.len());
+            let len = stored_lens
+                .next()
+                .unwrap_or_else(|| fitting.count())
+                .clamp(1, rest.len());
             let (batch, later) = rest.split_at(len);
             batches.push(batch);
             rest = later;
@@ -119,11 +133,16 @@ impl PartitionRecords {
 fn validate_records(topic: &TopicImage, records: &[RecordInput]) -> Result<()> {
     for record in records {
         if let Some(partition) = record.partition {
-            topic.partition(partition).ok_or_else(|| no_such("partition", partition))?;
+            topic
+                .partition(partition)
+                .ok_or_else(|| no_such("partition", partition))?;
         }
         // A record that was copied from a log may have -1, which stands for no timestamp.
         let timestamp_min = if record.has_offset { -1 } else { 0 };
-        if record.timestamp.is_some_and(|timestamp| timestamp < timestamp_min) {
+        if record
+            .timestamp
+            .is_some_and(|timestamp| timestamp < timestamp_min)
+        {
             return Err(invalid("A timestamp cannot be negative."));
         }
     }
@@ -144,7 +163,11 @@ fn assign_partitions(
                 partition_count,
             )
         };
-        partitions.entry(record.partition.unwrap_or_else(by_key)).or_default().indexes.push(index);
+        partitions
+            .entry(record.partition.unwrap_or_else(by_key))
+            .or_default()
+            .indexes
+            .push(index);
     }
     partitions
 }
@@ -152,9 +175,15 @@ fn assign_partitions(
 /// An upper bound on the bytes that a record takes in a batch.
 fn max_encoded_size(record: &RecordInput) -> usize {
     let len = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
-    let header_bytes: usize =
-        record.headers.iter().map(|(name, value)| HEADER_OVERHEAD + name.len() + len(value)).sum();
-    let is_delayed = record.headers.iter().any(|(name, _)| name.starts_with("walser-deliver-"));
+    let header_bytes: usize = record
+        .headers
+        .iter()
+        .map(|(name, value)| HEADER_OVERHEAD + name.len() + len(value))
+        .sum();
+    let is_delayed = record
+        .headers
+        .iter()
+        .any(|(name, _)| name.starts_with("walser-deliver-"));
     let author_bytes = if is_delayed { AUTHOR_OVERHEAD } else { 0 };
     RECORD_OVERHEAD
         + len(record.key.as_deref())

@@ -95,7 +95,10 @@ pub(crate) struct Elected {
 }
 
 fn first_address(node: &BrokerImage) -> String {
-    node.endpoints.first().map(broker::endpoint_address).unwrap_or_default()
+    node.endpoints
+        .first()
+        .map(broker::endpoint_address)
+        .unwrap_or_default()
 }
 
 /// Describes the cluster: its nodes and topics from the metadata, and the totals and their history from the statistics last collected from all nodes.
@@ -115,7 +118,10 @@ pub(crate) async fn describe_cluster(call: Call, (): ()) -> Result<Json<Cluster>
         version: env!("CARGO_PKG_VERSION"),
         node: gateway.node_id().0,
         controller: gateway.quorum_status().leader.map(|leader| leader.0),
-        bootstrap: image.broker(gateway.node_id()).map(first_address).unwrap_or_default(),
+        bootstrap: image
+            .broker(gateway.node_id())
+            .map(first_address)
+            .unwrap_or_default(),
         nodes: image.brokers().count(),
         nodes_alive: image.brokers().filter(|node| health.is_up(node.id)).count(),
         topics: partition_counts.len(),
@@ -127,7 +133,11 @@ pub(crate) async fn describe_cluster(call: Call, (): ()) -> Result<Json<Cluster>
         under_replicated: stats.partition_counts.under_replicated,
         offline: stats.partition_counts.offline,
         records_per_second: stats.total.records_per_second,
-        history: History { records_per_second, bytes, lag },
+        history: History {
+            records_per_second,
+            bytes,
+            lag,
+        },
         as_of: stats.time_ms,
         missing_nodes: stats.missing_nodes.clone(),
     }))
@@ -140,11 +150,26 @@ pub(crate) async fn list_nodes(call: Call, (): ()) -> Result<Json<Page<Node>>> {
     let quorum = call.gateway().quorum_status();
     let health = call.gateway().cluster_health();
     let to_disk = |monitor::DiskStats {
-                       path, total_bytes, free_bytes, used_bytes, error, ..
-                   }| Disk { path, total_bytes, free_bytes, used_bytes, error };
+                       path,
+                       total_bytes,
+                       free_bytes,
+                       used_bytes,
+                       error,
+                       ..
+                   }| Disk {
+        path,
+        total_bytes,
+        free_bytes,
+        used_bytes,
+        error,
+    };
 
-    let page =
-        Page::build(&stats, &image.brokers().collect::<Vec<_>>(), 0, Some(PAGE_MAX), |node| {
+    let page = Page::build(
+        &stats,
+        &image.brokers().collect::<Vec<_>>(),
+        0,
+        Some(PAGE_MAX),
+        |node| {
             let node_stats = stats.nodes.get(&node.id);
             Node {
                 id: node.id.0,
@@ -165,17 +190,26 @@ pub(crate) async fn list_nodes(call: Call, (): ()) -> Result<Json<Page<Node>>> {
                     .map(to_disk)
                     .collect(),
             }
-        });
+        },
+    );
     page.map(Json)
 }
 
 /// Lists the recent changes of leaders, without the topics that the caller may not describe. An election without a partition is one of the controller.
 pub(crate) async fn list_elections(call: Call, (): ()) -> Result<Json<Elections>> {
-    let not_preferred =
-        call.gateway().stats_collector().cluster_stats().await.partition_counts.not_preferred;
+    let not_preferred = call
+        .gateway()
+        .stats_collector()
+        .cluster_stats()
+        .await
+        .partition_counts
+        .not_preferred;
     let history = call.gateway().stats_collector().history.lock();
     let visible = history.leader_changes().filter(|election| {
-        election.topic_partition.as_ref().is_none_or(|(topic, _)| call.can_describe_topic(topic))
+        election
+            .topic_partition
+            .as_ref()
+            .is_none_or(|(topic, _)| call.can_describe_topic(topic))
     });
     let items = visible.map(|election| {
         let (topic, partition) = election.topic_partition.clone().unzip();
@@ -187,9 +221,14 @@ pub(crate) async fn list_elections(call: Call, (): ()) -> Result<Json<Elections>
             to: election.to.map(|node| node.0),
         }
     });
-    Ok(Json(Elections { not_preferred, items: items.collect() }))
+    Ok(Json(Elections {
+        not_preferred,
+        items: items.collect(),
+    }))
 }
 
 pub(crate) async fn elect_preferred_leaders(call: Call, (): ()) -> Result<Json<Elected>> {
-    Ok(Json(Elected { elected: call.agent.elect_preferred_leaders().await? }))
+    Ok(Json(Elected {
+        elected: call.agent.elect_preferred_leaders().await?,
+    }))
 }

@@ -140,23 +140,31 @@ impl<'a> DeadLetterScan<'a> {
         query: DeadLetterQuery,
     ) -> Result<DeadLetterScan<'a>> {
         cursor::check_partition_count(topic.partitions.len())?;
-        let positions =
-            query.cursor.as_deref().map(|text| cursor::positions_for_topic(topic.id, text));
+        let positions = query
+            .cursor
+            .as_deref()
+            .map(|text| cursor::positions_for_topic(topic.id, text));
         let remaining = match positions
             .transpose()?
             .map(|positions| positions.split_once('~').unwrap_or_default())
         {
-            Some((starts, ends)) => {
-                Some((cursor::parse_positions(starts)?, cursor::parse_positions(ends)?))
-            }
+            Some((starts, ends)) => Some((
+                cursor::parse_positions(starts)?,
+                cursor::parse_positions(ends)?,
+            )),
             None => None,
         };
         let limit_to_cursor = move |(topic_partition, retained): PartitionRange| {
-            let Some((starts, ends)) = &remaining else { return Some((topic_partition, retained)) };
+            let Some((starts, ends)) = &remaining else {
+                return Some((topic_partition, retained));
+            };
             // A partition that the cursor lacks is finished.
             let start = Offset(*starts.get(&topic_partition.partition)?);
             let end = Offset(*ends.get(&topic_partition.partition)?);
-            Some((topic_partition, retained.start.max(start)..retained.end.min(end)))
+            Some((
+                topic_partition,
+                retained.start.max(start)..retained.end.min(end),
+            ))
         };
         let search_permit = Some(call.app.search_permits.acquire(call.user(), 1).await);
         let reader = call.agent.open_dead_letters(topic, limit_to_cursor).await?;
@@ -173,16 +181,30 @@ impl<'a> DeadLetterScan<'a> {
 
     /// The next dead letter that matches the query and is neither redriven nor discarded. `None` at the end of the topic, or once the request's budget of time or bytes is used up.
     async fn next(&mut self) -> gateway::Result<Option<dead_letters::DeadLetter>> {
-        let DeadLetterQuery { reason, group, source, .. } = &self.query;
+        let DeadLetterQuery {
+            reason,
+            group,
+            source,
+            ..
+        } = &self.query;
         while self.bytes < FOUND_BYTES_MAX && !self.deadline.is_some_and(Deadline::has_passed) {
-            let Some(dead_letter) = self.reader.read().await? else { break };
-            self.deadline.get_or_insert_with(|| Deadline::after(SCAN_TIME_MAX));
+            let Some(dead_letter) = self.reader.read().await? else {
+                break;
+            };
+            self.deadline
+                .get_or_insert_with(|| Deadline::after(SCAN_TIME_MAX));
             if let Some(dead_letter) = dead_letter.filter(|dead_letter| !dead_letter.is_settled)
                 && reason.as_ref().is_none_or(|text| {
-                    dead_letter.reason.as_deref().unwrap_or_default().contains(text)
+                    dead_letter
+                        .reason
+                        .as_deref()
+                        .unwrap_or_default()
+                        .contains(text)
                 })
                 && (group.is_none() || *group == dead_letter.group)
-                && source.as_deref().is_none_or(|topic| *topic == *dead_letter.source.topic)
+                && source
+                    .as_deref()
+                    .is_none_or(|topic| *topic == *dead_letter.source.topic)
             {
                 self.bytes += dead_letter
                     .record
@@ -199,7 +221,10 @@ impl<'a> DeadLetterScan<'a> {
     /// Releases the search permit, and charges the fetch quota, which may sleep. Returns the cursor for the next request, or `None` if nothing is left.
     async fn finish(mut self) -> Option<String> {
         self.search_permit = None;
-        self.call.agent.charge_quota_and_wait(QuotaKind::Fetch, self.bytes).await;
+        self.call
+            .agent
+            .charge_quota_and_wait(QuotaKind::Fetch, self.bytes)
+            .await;
         self.cursor()
     }
 
@@ -212,9 +237,14 @@ impl<'a> DeadLetterScan<'a> {
                 .map(|(topic_partition, range)| (topic_partition.partition, range.start.0)),
         )?;
         let ends = cursor::format_positions(
-            unread.iter().map(|(topic_partition, range)| (topic_partition.partition, range.end.0)),
+            unread
+                .iter()
+                .map(|(topic_partition, range)| (topic_partition.partition, range.end.0)),
         )?;
-        Some(cursor::with_topic_id(self.topic_id, &format!("{starts}~{ends}")))
+        Some(cursor::with_topic_id(
+            self.topic_id,
+            &format!("{starts}~{ends}"),
+        ))
     }
 }
 
@@ -231,7 +261,11 @@ pub(crate) async fn count_dead_letter_errors(
         && let Some(dead_letter) = scan.next().await?
     {
         let timestamp = dead_letter.record.timestamp.0;
-        let key = (dead_letter.reason, dead_letter.group, dead_letter.source.topic);
+        let key = (
+            dead_letter.reason,
+            dead_letter.group,
+            dead_letter.source.topic,
+        );
         let (count, oldest, newest) = counts.entry(key).or_insert((0, timestamp, timestamp));
         *count += 1;
         *oldest = timestamp.min(*oldest);
@@ -248,7 +282,10 @@ pub(crate) async fn count_dead_letter_errors(
     };
     let mut errors: Vec<_> = counts.into_iter().map(to_error).collect();
     errors.sort_by_key(|error| std::cmp::Reverse(error.letters));
-    Ok(Json(LetterErrors { errors, cursor: scan.finish().await }))
+    Ok(Json(LetterErrors {
+        errors,
+        cursor: scan.finish().await,
+    }))
 }
 
 /// Counts a group's dead letters that are neither redriven nor discarded, by the partition that they come from. The bool says whether the scan reached the end within its budget.
@@ -257,7 +294,10 @@ pub(super) async fn count_by_source(
     topic: &TopicImage,
     group: &str,
 ) -> Result<(BTreeMap<TopicPartition, u64>, bool)> {
-    let query = DeadLetterQuery { group: Some(group.to_owned()), ..DeadLetterQuery::default() };
+    let query = DeadLetterQuery {
+        group: Some(group.to_owned()),
+        ..DeadLetterQuery::default()
+    };
     let mut scan = DeadLetterScan::open(call, topic, query).await?;
     let mut counts = BTreeMap::new();
     while let Some(dead_letter) = scan.next().await? {
@@ -278,8 +318,12 @@ pub(crate) async fn list_dead_letters(
     while items.len() < limit
         && let Some(dead_letter) = scan.next().await?
     {
-        let record =
-            scan.reader.original_record(&dead_letter).await?.as_ref().map(Record::from_consumed);
+        let record = scan
+            .reader
+            .original_record(&dead_letter)
+            .await?
+            .as_ref()
+            .map(Record::from_consumed);
         scan.bytes += record.as_ref().map_or(0, Record::memory_size);
         items.push(DeadLetterView {
             partition: dead_letter.record.partition,
@@ -294,7 +338,10 @@ pub(crate) async fn list_dead_letters(
             record,
         });
     }
-    Ok(Json(LetterPage { items, cursor: scan.finish().await }))
+    Ok(Json(LetterPage {
+        items,
+        cursor: scan.finish().await,
+    }))
 }
 
 /// Sends the records of the selected dead letters to their source topics again, or to the topic `to`.
@@ -316,7 +363,9 @@ pub(crate) async fn discard_dead_letters(
     Json(selection): Json<Selection>,
 ) -> Result<Json<SettleResponse>> {
     if selection.to.is_some() {
-        return Err(invalid("Discarded dead letters go nowhere. Leave out 'to', or redrive them."));
+        return Err(invalid(
+            "Discarded dead letters go nowhere. Leave out 'to', or redrive them.",
+        ));
     }
     settle_exclusively(call, selection, DeadLetterAction::Discard).await
 }
@@ -337,7 +386,8 @@ async fn settle_exclusively(
         let topic = call.path_topic()?;
         call.agent.with_redrive_lease(&topic, settling).await?
     });
-    task.await.map_err(|_| crate::error::internal("the node is stopping"))?
+    task.await
+        .map_err(|_| crate::error::internal("the node is stopping"))?
 }
 
 /// Redrives or discards ("settles") the selected dead letters, as many as one request's budget allows. The caller has to be allowed to write to the ledger, the internal topic that records which ones are settled.
@@ -347,17 +397,34 @@ async fn settle(
     action: dead_letters::SettleAction<'_>,
 ) -> Result<Json<SettleResponse>> {
     call.require(Action::Write, Resource::topic(LEDGER_TOPIC))?;
-    let Selection { reason, group, source, letters: selected_ids, dry_run, cursor, .. } = selection;
+    let Selection {
+        reason,
+        group,
+        source,
+        letters: selected_ids,
+        dry_run,
+        cursor,
+        ..
+    } = selection;
     let topic = call.path_topic()?;
     let mut scan = DeadLetterScan::open(
         call,
         &topic,
-        DeadLetterQuery { reason, group, source, limit: None, cursor },
+        DeadLetterQuery {
+            reason,
+            group,
+            source,
+            limit: None,
+            cursor,
+        },
     )
     .await?;
     let first_cursor = scan.cursor();
     scan.reader
-        .begin_settlement(action, broker::admin::ExecutionMode::from_dry_run_flag(dry_run))
+        .begin_settlement(
+            action,
+            broker::admin::ExecutionMode::from_dry_run_flag(dry_run),
+        )
         .await?;
 
     let settle_selected = async {

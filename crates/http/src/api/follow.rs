@@ -59,7 +59,11 @@ pub(crate) struct StreamQuery {
 
 impl StreamQuery {
     fn isolation(&self) -> Isolation {
-        if self.uncommitted { Isolation::ReadUncommitted } else { Isolation::ReadCommitted }
+        if self.uncommitted {
+            Isolation::ReadUncommitted
+        } else {
+            Isolation::ReadCommitted
+        }
     }
 }
 
@@ -91,7 +95,10 @@ pub fn event_stream_response(body: Body) -> Response {
 
 /// Counts a stream against the node's and the user's limits, until the result is dropped. Fails if a limit is reached.
 pub fn acquire_stream_permit(call: &Call) -> Result<PoolReservation> {
-    let permit = call.app.stream_permits.take(call.agent.caller(), 1, STREAMS_MAX);
+    let permit = call
+        .app
+        .stream_permits
+        .take(call.agent.caller(), 1, STREAMS_MAX);
     permit.ok_or_else(|| {
         Code::Busy.with_message("This node has too many streams. Try another node, or later.")
     })
@@ -101,9 +108,16 @@ pub fn acquire_stream_permit(call: &Call) -> Result<PoolReservation> {
 async fn open_event_stream(call: Call, query: StreamQuery) -> Result<BoxStream<'static, Events>> {
     let permit = acquire_stream_permit(&call)?;
     let isolation = query.isolation();
-    let filter = Filter::new(query.key, query.contains.as_deref(), query.filter.as_deref())?
-        .and_message_key(query.message_key);
-    let filter = Arc::new(DecodingFilter { filter, decoder: call.decoder() });
+    let filter = Filter::new(
+        query.key,
+        query.contains.as_deref(),
+        query.filter.as_deref(),
+    )?
+    .and_message_key(query.message_key);
+    let filter = Arc::new(DecodingFilter {
+        filter,
+        decoder: call.decoder(),
+    });
     let reader = TopicReader::for_path_topic(&call, isolation)?;
     let partitions = cursor::partition_indexes(&reader.topic, query.partition)?;
     cursor::check_partition_count(partitions.len())?;
@@ -111,9 +125,14 @@ async fn open_event_stream(call: Call, query: StreamQuery) -> Result<BoxStream<'
     let last_id = header_text(&call.head.headers, "last-event-id").filter(|id| !id.is_empty());
     let last_id = last_id.or(query.cursor.as_deref());
     let is_recreated = call.gateway().image().had_topic(&reader.topic.name);
-    let name_history = if is_recreated { TopicName::Reused } else { TopicName::New };
-    let resume_point =
-        last_id.map(|id| cursor::resume_after(id, &reader.topic, name_history)).transpose()?;
+    let name_history = if is_recreated {
+        TopicName::Reused
+    } else {
+        TopicName::New
+    };
+    let resume_point = last_id
+        .map(|id| cursor::resume_after(id, &reader.topic, name_history))
+        .transpose()?;
 
     let (positions, epochs) = match resume_point {
         // A partition that the cursor lacks is newer than the cursor, so all its records are new.
@@ -128,13 +147,18 @@ async fn open_event_stream(call: Call, query: StreamQuery) -> Result<BoxStream<'
             let current_epoch = |index: &i32| {
                 (
                     *index,
-                    reader.topic.partition(*index).map_or(0, |partition| partition.leader_epoch.0),
+                    reader
+                        .topic
+                        .partition(*index)
+                        .map_or(0, |partition| partition.leader_epoch.0),
                 )
             };
             let epochs = partitions.iter().map(current_epoch).collect();
             let from = query.from.as_deref();
             (
-                reader.resolve_offsets(&partitions, StartPosition::parse("from", from)?).await?,
+                reader
+                    .resolve_offsets(&partitions, StartPosition::parse("from", from)?)
+                    .await?,
                 epochs,
             )
         }
@@ -182,7 +206,11 @@ fn format_sse(events: Events) -> String {
         // Records have no name, so that they reach `onmessage`.
         let name = (name != "record").then_some(name);
         text.reserve(data.len() + 64);
-        for (field, value) in [("event", name), ("id", id.as_deref()), ("data", Some(&data))] {
+        for (field, value) in [
+            ("event", name),
+            ("id", id.as_deref()),
+            ("data", Some(&data)),
+        ] {
             if let Some(value) = value {
                 // Writing to a `String` cannot fail.
                 let _ = writeln!(text, "{field}: {value}");
@@ -196,6 +224,14 @@ fn format_sse(events: Events) -> String {
 /// Formats an event and its id as the JSON text of a WebSocket message.
 fn format_websocket_message(event: StreamEvent, id: Option<&str>) -> String {
     let (name, data) = event_name_and_data(event);
-    [r#"{"event":""#, name, r#"","id":"#, &json!(id).to_string(), r#","data":"#, &data, "}"]
-        .concat()
+    [
+        r#"{"event":""#,
+        name,
+        r#"","id":"#,
+        &json!(id).to_string(),
+        r#","data":"#,
+        &data,
+        "}",
+    ]
+    .concat()
 }

@@ -91,8 +91,11 @@ pub(crate) async fn list_groups(
     for group in stats.groups.iter().filter(|group| {
         matches_name(&group.name) && call.is_allowed(Action::Describe, Resource::group(&group.name))
     }) {
-        let topics: Vec<_> =
-            group.topics.iter().filter(|(topic, _)| call.can_describe_topic(topic)).collect();
+        let topics: Vec<_> = group
+            .topics
+            .iter()
+            .filter(|(topic, _)| call.can_describe_topic(topic))
+            .collect();
         let has_topic = |name: &str| topics.iter().any(|(topic, _)| **topic == *name);
         if query.topic.as_deref().is_none_or(has_topic) {
             let partitions = topics.iter().flat_map(|(_, partitions)| partitions);
@@ -111,15 +114,24 @@ pub(crate) async fn list_groups(
         ],
     )?;
 
-    let page =
-        Page::build(&stats, &groups, query.offset, query.limit, |(group, lag, topics)| Group {
+    let page = Page::build(
+        &stats,
+        &groups,
+        query.offset,
+        query.limit,
+        |(group, lag, topics)| Group {
             name: group.name.clone(),
             kind: group.kind.clone(),
             state: group.state.clone(),
-            topics: topics.iter().take(LISTED_TOPICS_MAX).map(|(topic, _)| topic.clone()).collect(),
+            topics: topics
+                .iter()
+                .take(LISTED_TOPICS_MAX)
+                .map(|(topic, _)| topic.clone())
+                .collect(),
             lag: *lag,
             coordinator: group.coordinator,
-        });
+        },
+    );
     page.map(Json)
 }
 
@@ -129,13 +141,18 @@ pub(super) async fn fill_missing_lags(call: &Call, offsets: &mut CommittedOffset
     let mut missing_lags = Vec::new();
     for (topic_partition, (offset, lag)) in offsets {
         if let (Some(offset), None) = (*offset, *lag) {
-            positions.push((topic_partition.topic.to_string(), topic_partition.partition, offset));
+            positions.push((
+                topic_partition.topic.to_string(),
+                topic_partition.partition,
+                offset,
+            ));
             missing_lags.push(lag);
         }
     }
 
-    for (lag, count) in
-        missing_lags.into_iter().zip(insight::lags::count_messages(&call.agent, positions).await)
+    for (lag, count) in missing_lags
+        .into_iter()
+        .zip(insight::lags::count_messages(&call.agent, positions).await)
     {
         *lag = count;
     }
@@ -151,7 +168,10 @@ pub(crate) async fn describe_group(call: Call, (): ()) -> Result<Json<GroupDetai
         .members
         .iter()
         .flat_map(|member| {
-            member.partitions.iter().map(|topic_partition| (topic_partition, &member.id))
+            member
+                .partitions
+                .iter()
+                .map(|topic_partition| (topic_partition, &member.id))
         })
         .collect();
     // An assigned partition is listed even if it has no committed offset.
@@ -160,21 +180,27 @@ pub(crate) async fn describe_group(call: Call, (): ()) -> Result<Json<GroupDetai
     }
 
     fill_missing_lags(&call, &mut committed).await;
-    let offsets = committed.iter().map(|(topic_partition, &(committed, lag))| {
-        let offset_range = image
-            .topic(&topic_partition.topic)
-            .and_then(|topic| stats.topic(topic.id).partition_offsets(topic_partition.partition));
-        GroupOffset {
-            topic: topic_partition.topic.clone(),
-            partition: topic_partition.partition,
-            committed,
-            end: offset_range.map(|offset_range| offset_range.end),
-            lag: lag.or(offset_range
-                .zip(committed)
-                .map(|(offset_range, offset)| offset_range.lag(offset))),
-            member: member_by_partition.get(topic_partition).map(|id| id.to_string()),
-        }
-    });
+    let offsets = committed
+        .iter()
+        .map(|(topic_partition, &(committed, lag))| {
+            let offset_range = image.topic(&topic_partition.topic).and_then(|topic| {
+                stats
+                    .topic(topic.id)
+                    .partition_offsets(topic_partition.partition)
+            });
+            GroupOffset {
+                topic: topic_partition.topic.clone(),
+                partition: topic_partition.partition,
+                committed,
+                end: offset_range.map(|offset_range| offset_range.end),
+                lag: lag.or(offset_range
+                    .zip(committed)
+                    .map(|(offset_range, offset)| offset_range.lag(offset))),
+                member: member_by_partition
+                    .get(topic_partition)
+                    .map(|id| id.to_string()),
+            }
+        });
 
     let offsets: Vec<_> = offsets.collect();
     let members = group.members.iter().map(|member| {
@@ -198,7 +224,11 @@ pub(crate) async fn describe_group(call: Call, (): ()) -> Result<Json<GroupDetai
         members: members.collect(),
         // The history is the lag over all topics, so it would reveal the hidden ones.
         history: if sees_all_topics {
-            call.gateway().stats_collector().history.lock().lag(&group.id)
+            call.gateway()
+                .stats_collector()
+                .history
+                .lock()
+                .lag(&group.id)
         } else {
             TimeSeries::new()
         },

@@ -85,5 +85,8 @@ pub(crate) async fn can_stop_node(call: Call, (): ()) -> Result<Json<Stopping>> 
         .parse()
         .map_err(|_| gateway::not_found("node", call.path_param("node")))?;
     let (_, reasons) = health::can_stop(&call.agent, Some(node)).await?;
-    Ok(Json(Stopping { can_stop: reasons.is_empty(), reasons }))
+    Ok(Json(Stopping {
+        can_stop: reasons.is_empty(),
+        reasons,
+    }))
 }

@@ -45,7 +45,10 @@ pub(crate) async fn render_metrics(
         ViewName::KafkaExporter => ScrapeView::Exporter,
     };
     let scrape = insight::scrape(&call.agent, view).await?;
-    let text = call.app.run_blocking(move || scrape.render().map_err(internal)).await?;
+    let text = call
+        .app
+        .run_blocking(move || scrape.render().map_err(internal))
+        .await?;
     Ok(response_with_type(
         "application/openmetrics-text; version=1.0.0; charset=utf-8",
         text.into(),
@@ -68,7 +71,11 @@ pub(crate) async fn readiness_probe(
     call: Call,
     Query(query): Query<ReadinessQuery>,
 ) -> Result<Response> {
-    let stopping = call.app.is_stopping.load(Ordering::Relaxed).then_some("The node is stopping.");
+    let stopping = call
+        .app
+        .is_stopping
+        .load(Ordering::Relaxed)
+        .then_some("The node is stopping.");
     let slowness = call.gateway().slowdown_cause();
     let unready_reason = stopping.or_else(|| call.gateway().unavailable_reason());
     match (slowness, unready_reason) {
@@ -98,11 +105,15 @@ fn has_caught_up(call: &Call) -> bool {
 }
 
 pub(crate) async fn grafana_dashboard(call: Call, (): ()) -> Result<Response> {
-    Ok(pretty_json_response(&metrics::dashboard(&call.gateway().metrics())))
+    Ok(pretty_json_response(&metrics::dashboard(
+        &call.gateway().metrics(),
+    )))
 }
 
 pub(crate) async fn prometheus_alert_rules(call: Call, (): ()) -> Result<Response> {
-    Ok(pretty_json_response(&metrics::alert_rules(&call.gateway().metrics())))
+    Ok(pretty_json_response(&metrics::alert_rules(
+        &call.gateway().metrics(),
+    )))
 }
 
 pub(crate) async fn openapi_document(call: Call, (): ()) -> Result<Response> {

@@ -76,14 +76,21 @@ pub(crate) fn sort<T>(
     fields: &[SortField<T>],
 ) -> Result<()> {
     let sort_by = sort_by.unwrap_or("name");
-    let Some((_, compare)) =
-        fields.iter().find(|(name, _)| *name == sort_by.trim_start_matches('-'))
+    let Some((_, compare)) = fields
+        .iter()
+        .find(|(name, _)| *name == sort_by.trim_start_matches('-'))
     else {
         let names: Vec<_> = fields.iter().map(|(name, _)| *name).collect();
         return Err(invalid(format!("Sort by one of {}.", names.join(", "))));
     };
     let is_reversed = sort_by.starts_with('-');
-    items.sort_by(|a, b| if is_reversed { compare(b, a) } else { compare(a, b) });
+    items.sort_by(|a, b| {
+        if is_reversed {
+            compare(b, a)
+        } else {
+            compare(a, b)
+        }
+    });
     Ok(())
 }
 

@@ -161,7 +161,9 @@ impl Input for RecordInput {
             let (name, value) = header
                 .split_once(':')
                 .ok_or_else(|| invalid("A header has the form NAME:VALUE."))?;
-            headers.push(name, Some(value.as_bytes())).map_err(invalid)?;
+            headers
+                .push(name, Some(value.as_bytes()))
+                .map_err(invalid)?;
         }
 
         Ok(RecordInput {
@@ -197,10 +199,17 @@ pub(crate) async fn produce_records(
     call: Call,
     Json(request): Json<NewRecords>,
 ) -> Result<(StatusCode, Receipts)> {
-    let records = match ([request.key_schema, request.value_schema], call.app.registry) {
+    let records = match (
+        [request.key_schema, request.value_schema],
+        call.app.registry,
+    ) {
         ([None, None], _) => request.records,
         (schemas, Some(registry)) => registry.encode(&call, request.records, schemas).await?,
-        (_, None) => return Err(invalid("This node is built without the feature 'registry'.")),
+        (_, None) => {
+            return Err(invalid(
+                "This node is built without the feature 'registry'.",
+            ));
+        }
     };
 
     let outcomes = append_records(&call, records).await?;
@@ -210,9 +219,19 @@ pub(crate) async fn produce_records(
         Some(_) => StatusCode::MULTI_STATUS,
     };
     let to_receipt = |outcome: Result<_>| {
-        outcome.map_or_else(|error| Receipt::Failed { error: error.message }, Receipt::Stored)
+        outcome.map_or_else(
+            |error| Receipt::Failed {
+                error: error.message,
+            },
+            Receipt::Stored,
+        )
     };
-    Ok((status, Receipts { records: outcomes.into_iter().map(to_receipt).collect() }))
+    Ok((
+        status,
+        Receipts {
+            records: outcomes.into_iter().map(to_receipt).collect(),
+        },
+    ))
 }
 
 /// The topic in the path. Creates it if it is missing and `auto.create.topics.enable` is set.
@@ -223,16 +242,24 @@ async fn topic_or_create(call: &Call) -> Result<Arc<TopicImage>> {
         Err(_) if call.gateway().config().auto_create_topics_enable => {}
         result => return result,
     }
-    let request = CreateTopic { name: name.to_owned(), ..Default::default() };
+    let request = CreateTopic {
+        name: name.to_owned(),
+        ..Default::default()
+    };
     Ok(call.agent.get_or_create_topic(request).await?)
 }
 
 /// The value of the header `Idempotency-Key`, without quotes. Fails if it is empty, too long or repeated.
 pub fn idempotency_key_header(call: &Call) -> Result<Option<&[u8]>> {
     let mut keys = call.head.headers.get_all("idempotency-key").iter();
-    let Some(key) = keys.next().map(|value| value.as_bytes().trim_ascii()) else { return Ok(None) };
+    let Some(key) = keys.next().map(|value| value.as_bytes().trim_ascii()) else {
+        return Ok(None);
+    };
     // The standard puts quotes around it, and most clients do not.
-    let key = key.strip_prefix(b"\"").and_then(|key| key.strip_suffix(b"\"")).unwrap_or(key);
+    let key = key
+        .strip_prefix(b"\"")
+        .and_then(|key| key.strip_suffix(b"\""))
+        .unwrap_or(key);
     if !(1..=IDEMPOTENCY_KEY_BYTES_MAX).contains(&key.len()) || keys.next().is_some() {
         return Err(invalid(format!(
             "Give one Idempotency-Key of 1 to {IDEMPOTENCY_KEY_BYTES_MAX} bytes."
@@ -243,8 +270,12 @@ pub fn idempotency_key_header(call: &Call) -> Result<Option<&[u8]>> {
 
 /// The request's idempotency key, if it has one, bound to a checksum of its records and their partitions.
 fn idempotency_key(call: &Call, records: &[RecordInput]) -> Result<Option<IdempotencyKey>> {
-    let Some(key) = idempotency_key_header(call)? else { return Ok(None) };
-    let partitions = records.iter().flat_map(|record| record.partition.unwrap_or(-1).to_be_bytes());
+    let Some(key) = idempotency_key_header(call)? else {
+        return Ok(None);
+    };
+    let partitions = records
+        .iter()
+        .flat_map(|record| record.partition.unwrap_or(-1).to_be_bytes());
     // A fixed default timestamp, so that a retry has the same checksum.
     let checksum = records::crc::crc32c(&encode_batch(records.iter(), 0)?).to_be_bytes();
     let content_checksum = records::crc::crc32c(&partitions.chain(checksum).collect::<Vec<_>>());
@@ -257,25 +288,46 @@ fn encode_batch<'a>(records: impl Iterator<Item = &'a RecordInput>, now: i64) ->
     for record in records {
         let timestamp = Timestamp(record.timestamp.unwrap_or(now));
         let headers = Vec::from_iter(record.headers.iter());
-        builder.push(timestamp, record.key.as_deref(), record.value.as_deref(), &headers);
+        builder.push(
+            timestamp,
+            record.key.as_deref(),
+            record.value.as_deref(),
+            &headers,
+        );
     }
-    if builder.is_empty() { Ok(Bytes::new()) } else { builder.build().map_err(invalid) }
+    if builder.is_empty() {
+        Ok(Bytes::new())
+    } else {
+        builder.build().map_err(invalid)
+    }
 }
 
 /// Gives the request's W3C trace context to the records that have none of their own.
 fn add_trace_context(call: &Call, records: &mut [RecordInput]) -> Result<()> {
     let request_headers = &call.head.headers;
-    let Some(parent) = request_headers.get(messages::TRACE_PARENT) else { return Ok(()) };
+    let Some(parent) = request_headers.get(messages::TRACE_PARENT) else {
+        return Ok(());
+    };
     let state = Vec::from_iter(
-        request_headers.get_all(messages::TRACE_STATE).iter().map(|value| value.as_bytes()),
+        request_headers
+            .get_all(messages::TRACE_STATE)
+            .iter()
+            .map(|value| value.as_bytes()),
     )
     .join(&b',');
 
     for RecordInput { headers, .. } in records {
-        if headers.iter().all(|(name, _)| name != messages::TRACE_PARENT) {
-            headers.push(messages::TRACE_PARENT, Some(parent.as_bytes())).map_err(invalid)?;
+        if headers
+            .iter()
+            .all(|(name, _)| name != messages::TRACE_PARENT)
+        {
+            headers
+                .push(messages::TRACE_PARENT, Some(parent.as_bytes()))
+                .map_err(invalid)?;
             if !state.is_empty() {
-                headers.push(messages::TRACE_STATE, Some(&state)).map_err(invalid)?;
+                headers
+                    .push(messages::TRACE_STATE, Some(&state))
+                    .map_err(invalid)?;
             }
         }
     }
@@ -299,7 +351,9 @@ async fn append_records(
 
     // An earlier attempt with this key may have formed other batches under another size limit, which makes these fail. Then its batches are repeated.
     let is_rejected = |outcome: &Result<RecordMetadata>| {
-        outcome.as_ref().is_err_and(|error| error.code.status().is_client_error())
+        outcome
+            .as_ref()
+            .is_err_and(|error| error.code.status().is_client_error())
     };
     if outcomes.iter().any(is_rejected) {
         let was_attempted = assignment.load_stored_batches(&call.agent, &topic).await?;
@@ -326,28 +380,40 @@ async fn append_batches(
         let batches = partition_records.split_into_batches(records, bytes_max);
         let encode =
             |batch: &&[usize]| encode_batch(batch.iter().map(|index| &records[*index]), now);
-        encoded.push((partition, batches.iter().map(encode).collect::<Result<_>>()?));
+        encoded.push((
+            partition,
+            batches.iter().map(encode).collect::<Result<_>>()?,
+        ));
         by_partition.push((partition, batches));
     }
 
-    let results = call.agent.append(topic, encoded, assignment.key.as_ref()).await?;
+    let results = call
+        .agent
+        .append(topic, encoded, assignment.key.as_ref())
+        .await?;
     let mut outcomes = Vec::new();
     for ((partition, batches), batch_results) in by_partition.into_iter().zip(results) {
         for (batch, batch_result) in batches.into_iter().zip(batch_results) {
             // The time of a repeated batch is that of its first record.
             let has_broker_time = is_append_time
-                || batch.first().is_some_and(|index| records[*index].timestamp.is_none());
+                || batch
+                    .first()
+                    .is_some_and(|index| records[*index].timestamp.is_none());
             for (offset_delta, &index) in (0..).zip(batch) {
-                let client_time = if is_append_time { None } else { records[index].timestamp };
-                let outcome =
-                    batch_result.as_ref().map_err(|error| error.clone().into()).map(|appended| {
-                        RecordMetadata {
-                            partition,
-                            offset: appended.offset + offset_delta,
-                            timestamp: client_time
-                                .or(appended.timestamp.filter(|_| has_broker_time))
-                                .unwrap_or(now),
-                        }
+                let client_time = if is_append_time {
+                    None
+                } else {
+                    records[index].timestamp
+                };
+                let outcome = batch_result
+                    .as_ref()
+                    .map_err(|error| error.clone().into())
+                    .map(|appended| RecordMetadata {
+                        partition,
+                        offset: appended.offset + offset_delta,
+                        timestamp: client_time
+                            .or(appended.timestamp.filter(|_| has_broker_time))
+                            .unwrap_or(now),
                     });
                 outcomes.push((index, outcome));
             }

@@ -43,23 +43,38 @@ struct Queue {
 pub(crate) async fn list_queues(call: Call, (): ()) -> Result<Json<Queues>> {
     let (group, committed, _) = call.agent.describe_group(call.path_param("group")).await?;
     if group.kind != GroupKind::Share {
-        return Err(invalid("Only share groups and RocketMQ groups have queues."));
+        return Err(invalid(
+            "Only share groups and RocketMQ groups have queues.",
+        ));
     }
 
-    let starts_and_lags = committed.iter().filter_map(|(topic_partition, (start, lag))| {
-        Some((
-            (topic_partition.topic.clone(), topic_partition.partition),
-            (Offset((*start)?), (*lag)?),
-        ))
-    });
-    let counts = call.agent.queue_stats(&group.id, starts_and_lags.collect()).await?;
+    let starts_and_lags = committed
+        .iter()
+        .filter_map(|(topic_partition, (start, lag))| {
+            Some((
+                (topic_partition.topic.clone(), topic_partition.partition),
+                (Offset((*start)?), (*lag)?),
+            ))
+        });
+    let counts = call
+        .agent
+        .queue_stats(&group.id, starts_and_lags.collect())
+        .await?;
 
     let settings = call.gateway().group_settings(&group.id);
-    let dead_letter_topic = settings.queue.dead_letter_topic.as_deref().map(str::to_owned);
+    let dead_letter_topic = settings
+        .queue
+        .dead_letter_topic
+        .as_deref()
+        .map(str::to_owned);
     let dead_letter_topic = dead_letter_topic
         .unwrap_or_else(|| call.gateway().config().dead_letter_topic_of(&group.id));
     let may_read = call.is_allowed(Action::Read, Resource::topic(&dead_letter_topic));
-    let topic_image = if may_read { call.find_topic(&dead_letter_topic).ok() } else { None };
+    let topic_image = if may_read {
+        call.find_topic(&dead_letter_topic).ok()
+    } else {
+        None
+    };
     let (dead_counts, has_counted_all) = match &topic_image {
         Some(topic_image) => {
             Box::pin(dead_letters::count_by_source(&call, topic_image, &group.id)).await?

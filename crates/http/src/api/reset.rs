@@ -77,12 +77,17 @@ pub(crate) async fn reset_offsets(
     super::groups::fill_missing_lags(&call, &mut committed).await;
     let mut changes = Vec::new();
     for (topic, partitions) in request.select_partitions(&call, &committed)? {
-        changes.extend(request.plan_changes(&call, topic, &partitions, &committed).await?);
+        changes.extend(
+            request
+                .plan_changes(&call, topic, &partitions, &committed)
+                .await?,
+        );
     }
 
     // The planned lag counts offsets. The leaders' count of messages replaces it where they respond.
-    let positions =
-        changes.iter().map(|change| (change.topic.to_string(), change.partition, change.after));
+    let positions = changes
+        .iter()
+        .map(|change| (change.topic.to_string(), change.partition, change.after));
     let lags = insight::lags::count_messages(&call.agent, positions.collect()).await;
     for (change, lag) in changes.iter_mut().zip(lags) {
         change.lag_after = lag.unwrap_or(change.lag_after);
@@ -97,12 +102,19 @@ pub(crate) async fn reset_offsets(
         let offsets: Vec<_> = changes
             .iter()
             .map(|change| {
-                (TopicPartition::new(change.topic.clone(), change.partition), Offset(change.after))
+                (
+                    TopicPartition::new(change.topic.clone(), change.partition),
+                    Offset(change.after),
+                )
             })
             .collect();
         call.agent.reset_group_offsets(name, kind, &offsets).await?;
     }
-    Ok(Json(OffsetChanges { dry_run: request.dry_run, members, changes }))
+    Ok(Json(OffsetChanges {
+        dry_run: request.dry_run,
+        members,
+        changes,
+    }))
 }
 
 impl Reset {
@@ -154,7 +166,8 @@ impl Reset {
 
         let topic = call.find_topic(topic)?;
         let list_offsets = |timestamp| {
-            call.agent.list_offsets(&topic, partitions, timestamp, Isolation::ReadUncommitted)
+            call.agent
+                .list_offsets(&topic, partitions, timestamp, Isolation::ReadUncommitted)
         };
         let offsets_at_time = if self.to == ResetTarget::Time {
             list_offsets(value()?).await?
@@ -178,7 +191,11 @@ impl Reset {
             };
 
             let after = target.max(start).min(end);
-            let offset_range = PartitionOffsets { start, end, ..PartitionOffsets::default() };
+            let offset_range = PartitionOffsets {
+                start,
+                end,
+                ..PartitionOffsets::default()
+            };
             let lag_before = lag.or(before.map(|offset| offset_range.lag(offset)));
             changes.push(OffsetChange {
                 topic: topic_partition.topic,

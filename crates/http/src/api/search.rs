@@ -60,7 +60,11 @@ pub(crate) struct SearchParams {
 
 impl SearchParams {
     fn isolation(&self) -> Isolation {
-        if self.uncommitted { Isolation::ReadUncommitted } else { Isolation::ReadCommitted }
+        if self.uncommitted {
+            Isolation::ReadUncommitted
+        } else {
+            Isolation::ReadCommitted
+        }
     }
 }
 
@@ -96,9 +100,14 @@ pub(crate) async fn get_record(call: Call, (): ()) -> Result<Json<Record>> {
         ..SearchParams::default()
     };
     // If the offset has no record, the search returns a later one.
-    let record =
-        search_page(&call, params).await?.records.pop().filter(|record| record.offset == offset);
-    record.map(Json).ok_or_else(|| no_such("record at offset", offset))
+    let record = search_page(&call, params)
+        .await?
+        .records
+        .pop()
+        .filter(|record| record.offset == offset);
+    record
+        .map(Json)
+        .ok_or_else(|| no_such("record at offset", offset))
 }
 
 /// Returns the raw value of the record at the partition and offset in the path, as a download.
@@ -120,18 +129,36 @@ async fn search_page(call: &Call, params: SearchParams) -> Result<SearchResponse
         )));
     }
 
-    let filter =
-        Filter::new(params.key.clone(), params.contains.as_deref(), params.filter.as_deref())?
-            .and_message_key(params.message_key.clone());
+    let filter = Filter::new(
+        params.key.clone(),
+        params.contains.as_deref(),
+        params.filter.as_deref(),
+    )?
+    .and_message_key(params.message_key.clone());
     let reader = TopicReader::for_path_topic(call, params.isolation())?;
     let start_position = StartPosition::parse("from", params.from.as_deref())?;
-    let id = params.id.clone().map(|id| Filter::Id(reader.topic.name.clone(), id));
+    let id = params
+        .id
+        .clone()
+        .map(|id| Filter::Id(reader.topic.name.clone(), id));
     let filter = Filter::All(id.into_iter().chain([filter]).collect());
-    let filter = Arc::new(DecodingFilter { filter, decoder: call.decoder() });
-    let key =
-        || params.key.clone().or(params.message_key.clone()).map(|key| SearchTerm::Key(key.into()));
+    let filter = Arc::new(DecodingFilter {
+        filter,
+        decoder: call.decoder(),
+    });
+    let key = || {
+        params
+            .key
+            .clone()
+            .or(params.message_key.clone())
+            .map(|key| SearchTerm::Key(key.into()))
+    };
     let term = params.id.clone().map(SearchTerm::Id).or_else(key);
-    let index_term = if term.is_some() && reader.has_key_index() { term } else { None };
+    let index_term = if term.is_some() && reader.has_key_index() {
+        term
+    } else {
+        None
+    };
 
     let limit = page::page_limit(params.limit, 50)?;
     let direction = if start_position == StartPosition::Timestamp(LATEST_TIMESTAMP) {
@@ -145,7 +172,11 @@ async fn search_page(call: &Call, params: SearchParams) -> Result<SearchResponse
     let clock = &call.gateway().env().clock;
 
     // A response counts against the memory for deliveries only once it exists. So no search begins while that memory is full.
-    call.gateway().budget().deliveries().wait_for_free_memory().await;
+    call.gateway()
+        .budget()
+        .deliveries()
+        .wait_for_free_memory()
+        .await;
     let started_at = clock.monotonic();
     let deadline = Deadline::after(Duration::from_millis(budget_ms));
     let search = Search {
@@ -160,22 +191,37 @@ async fn search_page(call: &Call, params: SearchParams) -> Result<SearchResponse
 
     let mut outcome = search.run(&call.app, ranges).await?;
     drop(permit);
-    outcome.scanned.ms =
-        (clock.monotonic() - started_at).as_millis().try_into().unwrap_or(u64::MAX);
+    outcome.scanned.ms = (clock.monotonic() - started_at)
+        .as_millis()
+        .try_into()
+        .unwrap_or(u64::MAX);
 
     // The gateway has already charged for what the index has found.
-    let uncharged_bytes = if search.index_term.is_some() { 0 } else { outcome.scanned.bytes };
-    call.agent.charge_quota_and_wait(QuotaKind::Fetch, uncharged_bytes).await;
+    let uncharged_bytes = if search.index_term.is_some() {
+        0
+    } else {
+        outcome.scanned.bytes
+    };
+    call.agent
+        .charge_quota_and_wait(QuotaKind::Fetch, uncharged_bytes)
+        .await;
 
     let topic_id = search.reader.topic.id;
-    let next_offsets = outcome.unread.iter().map(|(partition, unread)| match direction {
-        Direction::Forward => (*partition, unread.start),
-        Direction::Backward => (*partition, unread.end),
-    });
+    let next_offsets = outcome
+        .unread
+        .iter()
+        .map(|(partition, unread)| match direction {
+            Direction::Forward => (*partition, unread.start),
+            Direction::Backward => (*partition, unread.end),
+        });
     Ok(SearchResponse {
         cursor: cursor::format_positions(next_offsets)
             .map(|next_offsets| cursor::with_topic_id(topic_id, &next_offsets)),
-        remaining: outcome.unread.iter().map(|(_, unread)| unread.end - unread.start).sum(),
+        remaining: outcome
+            .unread
+            .iter()
+            .map(|(_, unread)| unread.end - unread.start)
+            .sum(),
         records: outcome.records,
         scanned: outcome.scanned,
         stopped: outcome.stopped,
@@ -200,9 +246,13 @@ async fn search_ranges(
         }
     };
 
-    let (starts, ends) = reader.bounds(&from_offsets.keys().copied().collect::<Vec<_>>()).await?;
-    let ranges = from_offsets.into_iter().zip(starts.into_values().zip(ends.into_values())).map(
-        |((partition, from_offset), (start, end))| {
+    let (starts, ends) = reader
+        .bounds(&from_offsets.keys().copied().collect::<Vec<_>>())
+        .await?;
+    let ranges = from_offsets
+        .into_iter()
+        .zip(starts.into_values().zip(ends.into_values()))
+        .map(|((partition, from_offset), (start, end))| {
             (
                 partition,
                 if start_position == StartPosition::Timestamp(LATEST_TIMESTAMP) {
@@ -211,8 +261,7 @@ async fn search_ranges(
                     start.max(from_offset)..end
                 },
             )
-        },
-    );
+        });
     let ranges: Vec<_> = ranges.filter(|(_, range)| !range.is_empty()).collect();
     cursor::check_partition_count(ranges.len()).map(|()| ranges)
 }

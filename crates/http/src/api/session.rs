@@ -49,13 +49,20 @@ fn set_cookie_value(call: &Call, token: &str) -> String {
             .is_some_and(|origin| origin.starts_with("https:"));
     let secure = if is_tls { "; Secure" } else { "" };
     let expiry = if token.is_empty() { "; Max-Age=0" } else { "" };
-    format!("{}={token}; HttpOnly; SameSite=Strict{secure}{expiry}", auth::cookie_name(call.peer))
+    format!(
+        "{}={token}; HttpOnly; SameSite=Strict{secure}{expiry}",
+        auth::cookie_name(call.peer)
+    )
 }
 
 /// Tells whether the broker requires authentication, and as which user the request is authenticated.
 pub(crate) async fn describe_session(call: Call, (): ()) -> Result<Json<Session>> {
     let authentication = Authentication::of(call.gateway().guard());
-    origin::check_origin(&call.head.headers, &call.app.config.allowed_origins, authentication)?;
+    origin::check_origin(
+        &call.head.headers,
+        &call.app.config.allowed_origins,
+        authentication,
+    )?;
     let login_required = authentication == Authentication::Required;
     let caller = if login_required {
         call.app
@@ -66,7 +73,10 @@ pub(crate) async fn describe_session(call: Call, (): ()) -> Result<Json<Session>
     } else {
         None
     };
-    Ok(Json(Session { login_required, user: caller.map(|caller| caller.name().to_owned()) }))
+    Ok(Json(Session {
+        login_required,
+        user: caller.map(|caller| caller.name().to_owned()),
+    }))
 }
 
 /// Checks a user's password, and starts a session with a cookie. A broker without authentication only removes any old cookie.
@@ -78,17 +88,29 @@ pub(crate) async fn log_in(
     let is_authentication_off = authenticator.is_auth_disabled();
     if is_authentication_off {
         return Ok(WithCookie(
-            Json(Session { login_required: false, user: None }),
+            Json(Session {
+                login_required: false,
+                user: None,
+            }),
             set_cookie_value(&call, ""),
         ));
     }
 
     let caller = authenticator
-        .log_in(&credentials.user, &credentials.password, call.peer.connection)
+        .log_in(
+            &credentials.user,
+            &credentials.password,
+            call.peer.connection,
+        )
         .await?;
     let token = random_text(call.gateway().env());
-    call.app.auth_cache.insert(Secret::Cookie(&token), call.peer, &caller);
-    let session = Session { login_required: true, user: Some(caller.name().to_owned()) };
+    call.app
+        .auth_cache
+        .insert(Secret::Cookie(&token), call.peer, &caller);
+    let session = Session {
+        login_required: true,
+        user: Some(caller.name().to_owned()),
+    };
     Ok(WithCookie(Json(session), set_cookie_value(&call, &token)))
 }
 

@@ -64,7 +64,10 @@ struct SettingChange {
 /// The topic, group or node in the path, whose settings the request is about.
 fn settings_owner(call: &Call) -> Result<SettingsTarget<'_>> {
     Ok(
-        match call.path_params.first().map(|(parameter, name)| (parameter.as_str(), name.as_str()))
+        match call
+            .path_params
+            .first()
+            .map(|(parameter, name)| (parameter.as_str(), name.as_str()))
         {
             // The topic has to exist.
             Some(("topic", name)) => call.path_topic().map(|_| SettingsTarget::Topic(name))?,
@@ -79,12 +82,14 @@ async fn settings_of(call: &Call, owner: SettingsTarget<'_>) -> Result<Vec<Setti
     let config = call.gateway().config();
     let no_overrides = BTreeMap::new();
     let (effective, inherited) = match owner {
-        SettingsTarget::Topic(name) => {
-            (call.agent.topic_settings(name)?, config.describe_topic(&no_overrides))
-        }
-        SettingsTarget::Group(name) => {
-            (call.agent.group_settings(name)?, config.describe_group(&no_overrides))
-        }
+        SettingsTarget::Topic(name) => (
+            call.agent.topic_settings(name)?,
+            config.describe_topic(&no_overrides),
+        ),
+        SettingsTarget::Group(name) => (
+            call.agent.group_settings(name)?,
+            config.describe_group(&no_overrides),
+        ),
         SettingsTarget::Node(node) => return node_settings(call, node).await,
     };
     let to_setting = |(effective, inherited): (DescribedConfig, DescribedConfig)| Setting {
@@ -105,7 +110,11 @@ async fn settings_of(call: &Call, owner: SettingsTarget<'_>) -> Result<Vec<Setti
         secret: effective.sensitive,
         doc: effective.documentation,
     };
-    Ok(effective.into_iter().zip(inherited).map(to_setting).collect())
+    Ok(effective
+        .into_iter()
+        .zip(inherited)
+        .map(to_setting)
+        .collect())
 }
 
 /// Lists the settings of a node, each with the value that applies if its dynamic one is removed. That is the first fitting synonym, because DescribeConfigs lists them in the order of precedence.
@@ -151,7 +160,9 @@ fn setting_source(kafka_number: i8) -> SettingSource {
 }
 
 pub(crate) async fn list_settings(call: Call, (): ()) -> Result<Json<List<Setting>>> {
-    Ok(Json(List { items: settings_of(&call, settings_owner(&call)?).await? }))
+    Ok(Json(List {
+        items: settings_of(&call, settings_owner(&call)?).await?,
+    }))
 }
 
 /// Changes the settings of the topic, group or node in the path, or only validates the changes in a dry run. Returns each value before and after, with any warning.
@@ -176,7 +187,10 @@ pub(crate) async fn change_settings(
         let after = if current.secret {
             None
         } else {
-            value.as_deref().or(current.default.as_deref()).map(str::trim)
+            value
+                .as_deref()
+                .or(current.default.as_deref())
+                .map(str::trim)
         };
         let warning = after.and_then(|after| {
             change_warning(name, current.value.as_deref().unwrap_or_default(), after)
@@ -189,7 +203,9 @@ pub(crate) async fn change_settings(
         });
     }
 
-    call.agent.change_settings(owner, &request.changes, request.dry_run).await?;
+    call.agent
+        .change_settings(owner, &request.changes, request.dry_run)
+        .await?;
     if let SettingsTarget::Node(node) = owner
         && !request.dry_run
         // The change is stored, so a failed read must not fail the request.
@@ -209,7 +225,10 @@ pub(crate) async fn change_settings(
             }
         }
     }
-    Ok(Json(SettingChanges { dry_run: request.dry_run, changes }))
+    Ok(Json(SettingChanges {
+        dry_run: request.dry_run,
+        changes,
+    }))
 }
 
 /// A warning for a change of the setting `name` that can lose records, or has no effect. `None` for a harmless one.

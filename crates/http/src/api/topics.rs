@@ -98,8 +98,11 @@ pub(crate) struct Growth {
 
 /// Describes a topic from its metadata and its last collected statistics.
 fn topic_summary(topic: &TopicImage, stats: &TopicStats) -> Topic {
-    let online_partitions =
-        || (0..).zip(&topic.partitions).filter(|(_, partition)| partition.leader.is_some());
+    let online_partitions = || {
+        (0..)
+            .zip(&topic.partitions)
+            .filter(|(_, partition)| partition.leader.is_some())
+    };
     Topic {
         name: topic.name.clone(),
         internal: topic.internal,
@@ -162,7 +165,9 @@ async fn topic_page(
         query.sort.as_deref(),
         &[
             ("name", |(a, _), (b, _)| a.name.cmp(&b.name)),
-            ("partitions", |(a, _), (b, _)| a.partitions.len().cmp(&b.partitions.len())),
+            ("partitions", |(a, _), (b, _)| {
+                a.partitions.len().cmp(&b.partitions.len())
+            }),
             ("records", |(_, a), (_, b)| a.records.cmp(&b.records)),
             ("bytes", |(_, a), (_, b)| a.bytes.cmp(&b.bytes)),
             ("records_per_second", |(_, a), (_, b)| {
@@ -170,9 +175,13 @@ async fn topic_page(
             }),
         ],
     )?;
-    Page::build(&stats, &topics, query.offset, query.limit, |(topic, topic_stats)| {
-        topic_summary(topic, topic_stats)
-    })
+    Page::build(
+        &stats,
+        &topics,
+        query.offset,
+        query.limit,
+        |(topic, topic_stats)| topic_summary(topic, topic_stats),
+    )
     .map(Json)
 }
 
@@ -180,7 +189,11 @@ pub(crate) async fn describe_topic(call: Call, (): ()) -> Result<Json<Topic>> {
     let topic = call.path_topic()?;
     Ok(Json(topic_summary(
         &topic,
-        call.gateway().stats_collector().cluster_stats().await.topic(topic.id),
+        call.gateway()
+            .stats_collector()
+            .cluster_stats()
+            .await
+            .topic(topic.id),
     )))
 }
 
@@ -193,8 +206,12 @@ pub(crate) async fn list_partitions(
     let stats = call.gateway().stats_collector().cluster_stats().await;
     let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect();
     let partitions: Vec<_> = (0..).zip(&topic.partitions).collect();
-    let page =
-        Page::build(&stats, &partitions, paging.offset, paging.limit, |&(partition, state)| {
+    let page = Page::build(
+        &stats,
+        &partitions,
+        paging.offset,
+        paging.limit,
+        |&(partition, state)| {
             let offset_range = stats.topic(topic.id).partition_offsets(partition);
             Partition {
                 partition,
@@ -208,7 +225,8 @@ pub(crate) async fn list_partitions(
                 bucket_bytes: state.remote_range().map(|uploaded| uploaded.bytes),
                 uploaded_end: state.remote_range().map(|uploaded| uploaded.end),
             }
-        });
+        },
+    );
     page.map(Json)
 }
 
@@ -217,7 +235,12 @@ pub(crate) async fn create_topic(
     call: Call,
     Json(request): Json<NewTopic>,
 ) -> Result<(StatusCode, Topic)> {
-    let NewTopic { name, partitions, replication_factor, settings: configs } = request;
+    let NewTopic {
+        name,
+        partitions,
+        replication_factor,
+        settings: configs,
+    } = request;
     let topic = call
         .agent
         .create_topic(CreateTopic {
@@ -228,7 +251,10 @@ pub(crate) async fn create_topic(
             ..Default::default()
         })
         .await?;
-    Ok((StatusCode::CREATED, topic_summary(&topic, &TopicStats::default())))
+    Ok((
+        StatusCode::CREATED,
+        topic_summary(&topic, &TopicStats::default()),
+    ))
 }
 
 pub(crate) async fn delete_topic(call: Call, (): ()) -> Result<()> {
@@ -236,12 +262,17 @@ pub(crate) async fn delete_topic(call: Call, (): ()) -> Result<()> {
 }
 
 pub(crate) async fn add_partitions(call: Call, Json(Growth { total }): Json<Growth>) -> Result<()> {
-    Ok(call.agent.add_partitions(&*call.path_topic()?, total).await?)
+    Ok(call
+        .agent
+        .add_partitions(&*call.path_topic()?, total)
+        .await?)
 }
 
 pub(super) fn reject_internal_topic(name: &str) -> Result<()> {
     if is_internal(name) {
-        Err(invalid(format!("The topic '{name}' belongs to the broker.")))
+        Err(invalid(format!(
+            "The topic '{name}' belongs to the broker."
+        )))
     } else {
         Ok(())
     }

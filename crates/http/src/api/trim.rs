@@ -51,7 +51,9 @@ pub(crate) async fn trim_topic(call: Call, Json(request): Json<Trim>) -> Result<
         Place::Text(_) => return Err(invalid("To delete all records, give 'end'.")),
     };
     if matches!(before, StartPosition::Timestamp(ms) if ms > call.gateway().env().clock.wall_ms()) {
-        return Err(invalid("That time is in the future. To delete all records, give 'end'."));
+        return Err(invalid(
+            "That time is in the future. To delete all records, give 'end'.",
+        ));
     }
 
     let config = call.gateway().topic_config(topic.id);
@@ -63,15 +65,22 @@ pub(crate) async fn trim_topic(call: Call, Json(request): Json<Trim>) -> Result<
 
     let partition_indexes = cursor::partition_indexes(&topic, request.partition)?;
     let list_offsets = |timestamp| {
-        call.agent.list_offsets(&topic, &partition_indexes, timestamp, Isolation::ReadUncommitted)
+        call.agent.list_offsets(
+            &topic,
+            &partition_indexes,
+            timestamp,
+            Isolation::ReadUncommitted,
+        )
     };
     let (starts, mut ends) = match before {
-        StartPosition::Timestamp(timestamp) => {
-            (list_offsets(EARLIEST_TIMESTAMP).await?, list_offsets(timestamp).await?)
-        }
-        StartPosition::Offset(_) => {
-            (list_offsets(EARLIEST_TIMESTAMP).await?, list_offsets(LATEST_TIMESTAMP).await?)
-        }
+        StartPosition::Timestamp(timestamp) => (
+            list_offsets(EARLIEST_TIMESTAMP).await?,
+            list_offsets(timestamp).await?,
+        ),
+        StartPosition::Offset(_) => (
+            list_offsets(EARLIEST_TIMESTAMP).await?,
+            list_offsets(LATEST_TIMESTAMP).await?,
+        ),
     };
 
     if let StartPosition::Offset(offset) = before {
@@ -83,12 +92,19 @@ pub(crate) async fn trim_topic(call: Call, Json(request): Json<Trim>) -> Result<
         ends.values_mut().for_each(|end| *end = offset.min(*end));
     }
 
-    let plan = starts.into_iter().zip(ends.into_values()).map(|((partition, start), end)| {
-        TrimmedPartition { partition, start, new_start: end.max(start) }
-    });
+    let plan = starts
+        .into_iter()
+        .zip(ends.into_values())
+        .map(|((partition, start), end)| TrimmedPartition {
+            partition,
+            start,
+            new_start: end.max(start),
+        });
     let partitions: Vec<_> = plan.collect();
     if !request.dry_run {
-        let changed = partitions.iter().filter(|partition| partition.new_start > partition.start);
+        let changed = partitions
+            .iter()
+            .filter(|partition| partition.new_start > partition.start);
         call.agent
             .delete_records(
                 &topic,
@@ -98,5 +114,8 @@ pub(crate) async fn trim_topic(call: Call, Json(request): Json<Trim>) -> Result<
             )
             .await?;
     }
-    Ok(Json(Trimmed { dry_run: request.dry_run, partitions }))
+    Ok(Json(Trimmed {
+        dry_run: request.dry_run,
+        partitions,
+    }))
 }

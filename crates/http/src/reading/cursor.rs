@@ -38,7 +38,9 @@ impl StartPosition {
         // A date begins with `YYYY-`.
         let is_date = text.get(4..5) == Some("-");
         match text.strip_prefix('@').or(is_date.then_some(text)) {
-            Some(time) => Time::Text(time.to_owned()).to_millis().map(StartPosition::Timestamp),
+            Some(time) => Time::Text(time.to_owned())
+                .to_millis()
+                .map(StartPosition::Timestamp),
             None => Err(invalid(format!(
                 "'{name}' must be start, end, an offset, a date, or @ and a time in milliseconds."
             ))),
@@ -48,7 +50,11 @@ impl StartPosition {
 
 /// Parses a decimal number without a sign.
 fn parse_unsigned(text: &str) -> Option<i64> {
-    if text.starts_with(['+', '-']) { None } else { text.parse().ok() }
+    if text.starts_with(['+', '-']) {
+        None
+    } else {
+        text.parse().ok()
+    }
 }
 
 /// Makes a cursor of a topic's positions.
@@ -58,8 +64,12 @@ pub(crate) fn with_topic_id(topic: TopicId, positions: &str) -> String {
 
 /// Splits a cursor into the topic's id, if it has one, and the positions.
 fn split_topic_id(text: &str) -> (Option<TopicId>, &str) {
-    let split = text.split_once('/').and_then(|(id, rest)| Some((id.parse().ok()?, rest)));
-    split.map_or((None, text), |(id, positions)| (Some(TopicId(id)), positions))
+    let split = text
+        .split_once('/')
+        .and_then(|(id, rest)| Some((id.parse().ok()?, rest)));
+    split.map_or((None, text), |(id, positions)| {
+        (Some(TopicId(id)), positions)
+    })
 }
 
 /// The positions in the cursor of a search. Fails if the search began in another topic.
@@ -85,8 +95,10 @@ pub(crate) fn parse_positions(text: &str) -> Result<Offsets> {
 
 /// Formats partitions and offsets as positions such as `0:15,1:7`. `None` if there is no partition.
 pub(crate) fn format_positions(offsets: impl IntoIterator<Item = (i32, i64)>) -> Option<String> {
-    let pairs: Vec<_> =
-        offsets.into_iter().map(|(partition, offset)| format!("{partition}:{offset}")).collect();
+    let pairs: Vec<_> = offsets
+        .into_iter()
+        .map(|(partition, offset)| format!("{partition}:{offset}"))
+        .collect();
     (!pairs.is_empty()).then(|| pairs.join(","))
 }
 
@@ -108,14 +120,18 @@ pub(crate) fn resume_after(
 ) -> Result<(Offsets, LeaderEpochs)> {
     let (id, positions) = split_topic_id(event_id);
     let (mut offsets, epochs) = parse_positions_with_epochs(positions)?;
-    let source_id = topic.mirror.as_ref().map(|mirror| TopicId(mirror.source_id));
+    let source_id = topic
+        .mirror
+        .as_ref()
+        .map(|mirror| TopicId(mirror.source_id));
     match id {
         Some(id) if id == topic.id => Ok((offsets, epochs)),
         // The id is from the source cluster that this topic mirrors. A mirror has the offsets of its source up to its promotion, but its own leader epochs.
         Some(id) if Some(id) == source_id => {
             for (partition_index, offset) in &mut offsets {
-                let mirror =
-                    topic.partition(*partition_index).and_then(|image| image.mirror.as_deref());
+                let mirror = topic
+                    .partition(*partition_index)
+                    .and_then(|image| image.mirror.as_deref());
                 // The mirror was promoted, and the copied records end at `promotion.end`.
                 if let Some(MirrorPhase::Open(promotion)) = mirror.map(|mirror| &mirror.phase) {
                     *offset = promotion.end.min(*offset);
@@ -134,8 +150,9 @@ fn parse_positions_with_epochs(text: &str) -> Result<(Offsets, LeaderEpochs)> {
     let mut offsets = Offsets::new();
     let mut epochs = LeaderEpochs::new();
     for part in text.split(',') {
-        let with_epoch =
-            part.split_once('@').and_then(|(pair, epoch)| Some((pair, epoch.parse().ok()?)));
+        let with_epoch = part
+            .split_once('@')
+            .and_then(|(pair, epoch)| Some((pair, epoch.parse().ok()?)));
         let pair = parse_positions(with_epoch.map_or(part, |(pair, _)| pair))?;
         epochs.extend(pair.keys().copied().zip(with_epoch.map(|(_, epoch)| epoch)));
         offsets.extend(pair);
@@ -158,9 +175,10 @@ pub(crate) fn format_positions_with_epochs(
 /// The indexes of all partitions of a topic, or just `only`. Fails if that one does not exist.
 pub(crate) fn partition_indexes(topic: &TopicImage, only: Option<i32>) -> Result<Vec<i32>> {
     match only {
-        Some(index) => {
-            topic.partition(index).map(|_| vec![index]).ok_or_else(|| no_such("partition", index))
-        }
+        Some(index) => topic
+            .partition(index)
+            .map(|_| vec![index])
+            .ok_or_else(|| no_such("partition", index)),
         None => Ok((0..).take(topic.partitions.len()).collect()),
     }
 }

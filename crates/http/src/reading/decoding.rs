@@ -26,7 +26,11 @@ impl DecodedPayload {
 }
 
 /// The key, the value and the headers of a record.
-pub type RecordParts<'a> = (Option<&'a [u8]>, Option<&'a [u8]>, &'a [(&'a [u8], Option<&'a [u8]>)]);
+pub type RecordParts<'a> = (
+    Option<&'a [u8]>,
+    Option<&'a [u8]>,
+    &'a [(&'a [u8], Option<&'a [u8]>)],
+);
 
 /// Knows the schemas of one search or stream.
 pub trait Decoder: Send + Sync {

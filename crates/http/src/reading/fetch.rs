@@ -48,7 +48,11 @@ pub(crate) struct FetchedChunk {
 
 impl TopicReader {
     pub fn for_path_topic(call: &Call, isolation: Isolation) -> Result<TopicReader> {
-        Ok(TopicReader { agent: call.agent.clone(), topic: call.path_topic()?, isolation })
+        Ok(TopicReader {
+            agent: call.agent.clone(),
+            topic: call.path_topic()?,
+            isolation,
+        })
     }
 
     /// Resolves `start` to an offset in each partition, with ListOffsets. An offset beyond the end becomes the end.
@@ -61,8 +65,10 @@ impl TopicReader {
             StartPosition::Timestamp(timestamp) => (timestamp, i64::MAX),
             StartPosition::Offset(offset) => (LATEST_TIMESTAMP, offset),
         };
-        let offsets =
-            self.agent.list_offsets(&self.topic, partitions, timestamp, self.isolation).await?;
+        let offsets = self
+            .agent
+            .list_offsets(&self.topic, partitions, timestamp, self.isolation)
+            .await?;
         Ok(offsets
             .into_iter()
             .map(|(partition, offset)| (partition, offset.min(offset_max)))
@@ -73,7 +79,12 @@ impl TopicReader {
     pub async fn high_watermarks(&self, partitions: &[i32]) -> Result<Offsets> {
         Ok(self
             .agent
-            .list_offsets(&self.topic, partitions, LATEST_TIMESTAMP, Isolation::ReadUncommitted)
+            .list_offsets(
+                &self.topic,
+                partitions,
+                LATEST_TIMESTAMP,
+                Isolation::ReadUncommitted,
+            )
             .await?)
     }
 
@@ -86,8 +97,14 @@ impl TopicReader {
         max_wait_ms: i32,
     ) -> Result<Vec<Result<FetchedChunk>>> {
         let source = (&*self.topic, self.isolation);
-        let results = self.agent.fetch(source, leader, positions, max_bytes, max_wait_ms).await?;
-        Ok(results.into_iter().map(|result| Ok(result?.into())).collect())
+        let results = self
+            .agent
+            .fetch(source, leader, positions, max_bytes, max_wait_ms)
+            .await?;
+        Ok(results
+            .into_iter()
+            .map(|result| Ok(result?.into()))
+            .collect())
     }
 
     /// Fetches from an offset below the end. The chunk has batches, or has moved on past a gap.
@@ -115,27 +132,49 @@ impl TopicReader {
     ) -> Result<SearchPage> {
         let is_uncommitted = self.isolation == Isolation::ReadUncommitted;
         let is_backward = direction == Direction::Backward;
-        let ranges = vec![SearchRange { partition, offsets, is_backward, is_uncommitted }];
+        let ranges = vec![SearchRange {
+            partition,
+            offsets,
+            is_backward,
+            is_uncommitted,
+        }];
         Ok(self
             .agent
-            .search_page(&self.topic, &SearchQuery::for_all_time(term.clone(), count), ranges)
+            .search_page(
+                &self.topic,
+                &SearchQuery::for_all_time(term.clone(), count),
+                ranges,
+            )
             .await?)
     }
 
     /// The start and the end of each partition.
     pub async fn bounds(&self, partitions: &[i32]) -> Result<(Offsets, Offsets)> {
         Ok((
-            self.resolve_offsets(partitions, StartPosition::Timestamp(EARLIEST_TIMESTAMP)).await?,
-            self.resolve_offsets(partitions, StartPosition::Timestamp(LATEST_TIMESTAMP)).await?,
+            self.resolve_offsets(partitions, StartPosition::Timestamp(EARLIEST_TIMESTAMP))
+                .await?,
+            self.resolve_offsets(partitions, StartPosition::Timestamp(LATEST_TIMESTAMP))
+                .await?,
         ))
     }
 }
 
 impl From<FetchedBatches> for FetchedChunk {
     fn from(
-        FetchedBatches { partition, next_offset: next, bytes, aborted, .. }: FetchedBatches,
+        FetchedBatches {
+            partition,
+            next_offset: next,
+            bytes,
+            aborted,
+            ..
+        }: FetchedBatches,
     ) -> FetchedChunk {
-        FetchedChunk { partition, next_offset: next, bytes, aborted }
+        FetchedChunk {
+            partition,
+            next_offset: next,
+            bytes,
+            aborted,
+        }
     }
 }
 
@@ -181,8 +220,14 @@ impl FetchedChunk {
                     let value = record.value;
                     self.next_offset = offset + 1;
 
-                    let view =
-                        RecordView { partition, offset, timestamp, key, value, headers: &headers };
+                    let view = RecordView {
+                        partition,
+                        offset,
+                        timestamp,
+                        key,
+                        value,
+                        headers: &headers,
+                    };
                     let flow = visitor(&view);
                     if flow.is_break() || deadline.has_passed() {
                         return Ok(true);
@@ -191,7 +236,9 @@ impl FetchedChunk {
             }
 
             // Also moves past a skipped batch, and past offsets that compaction has removed.
-            self.next_offset = self.next_offset.max(batch.header.next_offset().0.min(end_offset));
+            self.next_offset = self
+                .next_offset
+                .max(batch.header.next_offset().0.min(end_offset));
             if self.next_offset >= end_offset {
                 break;
             }

@@ -25,7 +25,9 @@ impl DecodingFilter {
             return None;
         }
         let decoded = self.decoder.decode((view.key, view.value, view.headers));
-        self.filter.matches(view, &decoded).then(|| view.to_record(decoded))
+        self.filter
+            .matches(view, &decoded)
+            .then(|| view.to_record(decoded))
     }
 }
 
@@ -37,8 +39,12 @@ impl Filter {
         expression: Option<&str>,
     ) -> Result<Filter> {
         // An empty JSON path stands for all bytes of the key.
-        let key = key
-            .map(|key| Filter::Test(Field::Key(Vec::new()), Predicate::Text(Ordering::is_eq, key)));
+        let key = key.map(|key| {
+            Filter::Test(
+                Field::Key(Vec::new()),
+                Predicate::Text(Ordering::is_eq, key),
+            )
+        });
         let contains = contains
             .filter(|text| !text.is_empty())
             .map(|text| Filter::Anywhere(text.to_lowercase()));
@@ -46,7 +52,9 @@ impl Filter {
             .filter(|text| !text.trim().is_empty())
             .map(parse::parse_filter)
             .transpose()?;
-        Ok(Filter::All([key, contains, expression].into_iter().flatten().collect()))
+        Ok(Filter::All(
+            [key, contains, expression].into_iter().flatten().collect(),
+        ))
     }
 }
 

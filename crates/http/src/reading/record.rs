@@ -91,17 +91,24 @@ impl RecordView<'_> {
 
     /// The key, the value, and the names and values of the headers.
     pub fn parts(&self) -> impl Iterator<Item = &[u8]> {
-        let headers = self.headers.iter().flat_map(|&(name, value)| [Some(name), value]);
+        let headers = self
+            .headers
+            .iter()
+            .flat_map(|&(name, value)| [Some(name), value]);
         [self.key, self.value].into_iter().chain(headers).flatten()
     }
 
     /// Copies the record into its JSON form, with what its schemas have decoded.
     pub fn to_record(&self, decoded: DecodedRecord) -> Record {
         let schema_fields = |payload| match payload {
-            Some(DecodedPayload { schema_id: id, json: Ok(json) }) => (Some(id), Some(json), None),
-            Some(DecodedPayload { schema_id: id, json: Err(error) }) => {
-                (Some(id), None, Some(error))
-            }
+            Some(DecodedPayload {
+                schema_id: id,
+                json: Ok(json),
+            }) => (Some(id), Some(json), None),
+            Some(DecodedPayload {
+                schema_id: id,
+                json: Err(error),
+            }) => (Some(id), None, Some(error)),
             None => (None, None, None),
         };
         let (key_schema_id, key_decoded, key_schema_error) = schema_fields(decoded.key);
@@ -110,9 +117,18 @@ impl RecordView<'_> {
         let (value, value_base64) = to_text_or_base64(self.value);
         let headers = self.headers.iter().map(|&(name, value)| {
             let (value, value_base64) = to_text_or_base64(value);
-            Header { name: String::from_utf8_lossy(name).into_owned(), value, value_base64 }
+            Header {
+                name: String::from_utf8_lossy(name).into_owned(),
+                value,
+                value_base64,
+            }
         });
-        let RecordView { partition, offset, timestamp, .. } = *self;
+        let RecordView {
+            partition,
+            offset,
+            timestamp,
+            ..
+        } = *self;
         Record {
             partition,
             offset,
@@ -146,14 +162,24 @@ impl Record {
         let timestamp = record.timestamp.0;
         let key = record.key.as_deref();
         let value = record.value.as_deref();
-        RecordView { partition, offset, timestamp, key, value, headers: &headers }
-            .to_record(DecodedRecord::default())
+        RecordView {
+            partition,
+            offset,
+            timestamp,
+            key,
+            value,
+            headers: &headers,
+        }
+        .to_record(DecodedRecord::default())
     }
 
     /// About how much memory this record takes.
     pub fn memory_size(&self) -> usize {
-        let decoded =
-            self.key_decoded.iter().chain(&self.value_decoded).map(|json| json.get().len());
+        let decoded = self
+            .key_decoded
+            .iter()
+            .chain(&self.value_decoded)
+            .map(|json| json.get().len());
         self.size + decoded.sum::<usize>() + size_of::<Record>() + size_of_val(&self.headers[..])
     }
 }
@@ -178,8 +204,8 @@ pub(crate) fn from_text_or_base64(
             .decode(base64)
             .map(Some)
             .map_err(|error| invalid(format!("{field}_base64 is invalid: {error}"))),
-        (Some(_), Some(_)) => {
-            Err(invalid(format!("Give {field} or {field}_base64, but not both.")))
-        }
+        (Some(_), Some(_)) => Err(invalid(format!(
+            "Give {field} or {field}_base64, but not both."
+        ))),
     }
 }

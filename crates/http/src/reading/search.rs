@@ -140,8 +140,9 @@ impl Search {
             if let Some(record) = scan.matches.pop_front() {
                 records.push(record);
             } else {
-                stop_reason =
-                    self.exhausted_budget(scanned.bytes, matches_memory).filter(|_| has_progressed);
+                stop_reason = self
+                    .exhausted_budget(scanned.bytes, matches_memory)
+                    .filter(|_| has_progressed);
                 // Once the budget is spent, partitions that have buffered matches still contribute them.
                 if stop_reason.is_some() || scan.unread.is_empty() {
                     continue;
@@ -149,20 +150,28 @@ impl Search {
 
                 let matches_max = self.limit - records.len();
                 matches_memory += match &self.index_term {
-                    Some(term) => self.read_from_key_index(app, scan, term, &mut scanned).await?,
+                    Some(term) => {
+                        self.read_from_key_index(app, scan, term, &mut scanned)
+                            .await?
+                    }
                     None => {
                         let first_fetch = if has_progressed {
                             FirstFetch::IfBudgetAllows
                         } else {
                             FirstFetch::Required
                         };
-                        self.read_window(app, scan, matches_max, first_fetch, &mut scanned).await?
+                        self.read_window(app, scan, matches_max, first_fetch, &mut scanned)
+                            .await?
                     }
                 };
                 has_progressed = true;
             }
 
-            let time = scan.matches.front().map(|record| record.timestamp).or(scan.edge_timestamp);
+            let time = scan
+                .matches
+                .front()
+                .map(|record| record.timestamp)
+                .or(scan.edge_timestamp);
             let priority = match (time, self.direction) {
                 (None, _) => i64::MAX,
                 (Some(time), Direction::Backward) => time,
@@ -182,7 +191,12 @@ impl Search {
             Some(stop_reason) if records.len() < self.limit => stop_reason,
             _ => StopReason::Limit,
         };
-        Ok(SearchOutcome { records, scanned, stopped: stop_reason, unread: unread_ranges })
+        Ok(SearchOutcome {
+            records,
+            scanned,
+            stopped: stop_reason,
+            unread: unread_ranges,
+        })
     }
 
     /// Which budget is used up, if any.
@@ -215,8 +229,10 @@ impl Search {
         let partition = scan.partition;
         let count = scan.window_size.try_into().unwrap_or(usize::MAX);
         let unread = scan.unread.clone();
-        let mut page =
-            self.reader.search_key_index(term, count, partition, unread, self.direction).await?;
+        let mut page = self
+            .reader
+            .search_key_index(term, count, partition, unread, self.direction)
+            .await?;
         scan.unread = match page.rest.pop() {
             Some(rest) => rest.offsets,
             None if self.direction == Direction::Backward => scan.unread.start..scan.unread.start,
@@ -224,7 +240,9 @@ impl Search {
         };
         scan.window_size = scan.window_size.saturating_mul(4);
 
-        let Some(last) = page.messages.last() else { return Ok(0) };
+        let Some(last) = page.messages.last() else {
+            return Ok(0);
+        };
         scan.edge_timestamp = Some(last.timestamp);
         let filter = self.filter.clone();
         let filtering = app.run_blocking(move || {
@@ -233,10 +251,21 @@ impl Search {
                 let entry = message.entry();
                 let offset = message.offset;
                 let timestamp = message.timestamp;
-                let records::Record { key, value, headers, .. } = entry.record();
+                let records::Record {
+                    key,
+                    value,
+                    headers,
+                    ..
+                } = entry.record();
                 let headers: Vec<_> = headers.take(HEADERS_MAX).collect();
-                let view =
-                    RecordView { partition, offset, timestamp, key, value, headers: &headers };
+                let view = RecordView {
+                    partition,
+                    offset,
+                    timestamp,
+                    key,
+                    value,
+                    headers: &headers,
+                };
                 // The page has the order of the search and a limit of its own, so the window keeps all matches.
                 let _ = window.add(&view, &filter, usize::MAX, Direction::Forward);
             }
@@ -274,12 +303,17 @@ impl Search {
         let mut fetch_bytes = i32::try_from(scan.window_size.min(1024) << 10).unwrap_or(i32::MAX);
         while next_offset < end && (is_backward || !window.is_full) {
             if (first_fetch == FirstFetch::IfBudgetAllows || next_offset > start)
-                && self.exhausted_budget(scanned.bytes + window.bytes, 0).is_some()
+                && self
+                    .exhausted_budget(scanned.bytes + window.bytes, 0)
+                    .is_some()
             {
                 break;
             }
 
-            let mut chunk = self.reader.read(scan.partition, next_offset, fetch_bytes).await?;
+            let mut chunk = self
+                .reader
+                .read(scan.partition, next_offset, fetch_bytes)
+                .await?;
             let filter = self.filter.clone();
             let deadline = self.deadline;
             let filtering = app.run_blocking(move || {
@@ -336,12 +370,18 @@ impl WindowResult {
             self.edge_timestamp = Some(view.timestamp);
         }
 
-        let Some(record) = filter.select(view) else { return ControlFlow::Continue(()) };
+        let Some(record) = filter.select(view) else {
+            return ControlFlow::Continue(());
+        };
         self.memory_size += record.memory_size();
         if !is_backward {
             self.matches.push_back(record);
             self.is_full = self.matches.len() >= matches_max || self.memory_size > WINDOW_BYTES;
-            return if self.is_full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) };
+            return if self.is_full {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
+            };
         }
 
         self.matches.push_front(record);

@@ -106,7 +106,10 @@ impl TopicTail {
         let TailRequest { call, reader, .. } = &self.request;
         let may_be_truncated =
             |partition| call.agent.last_truncation_epoch(reader.topic.id, partition) > 0;
-        let epochs = self.epochs.iter().map(|(partition, epoch)| (*partition, *epoch));
+        let epochs = self
+            .epochs
+            .iter()
+            .map(|(partition, epoch)| (*partition, *epoch));
         let epochs = epochs.filter(|(partition, _)| may_be_truncated(*partition));
         let text = cursor::format_positions_with_epochs(&self.positions, &epochs.collect())?;
         Some(cursor::with_topic_id(reader.topic.id, &text))
@@ -144,12 +147,21 @@ impl TopicTail {
                 .authenticate(call.app.gateway.guard(), &call.head.headers, call.peer)
                 .await?;
         }
-        call.require(Action::Read, Resource::topic(&self.request.reader.topic.name))
+        call.require(
+            Action::Read,
+            Resource::topic(&self.request.reader.topic.name),
+        )
     }
 
     /// Starts a fetch at every leader that has none in flight, and waits up to a second for the first response, whose batches it queues. Rewinds the positions that a log truncation or a recreated topic has made invalid.
     async fn fetch(&mut self) -> Result<()> {
-        let TailRequest { reader, call, only_partition, max_rate, .. } = &self.request;
+        let TailRequest {
+            reader,
+            call,
+            only_partition,
+            max_rate,
+            ..
+        } = &self.request;
         if let Some(pause) = self.quota_pause.take() {
             // Cancel the fetches in flight, because their responses would hold memory during the quota's pause.
             (self.fetches, self.leaders_in_flight) = Default::default();
@@ -161,7 +173,9 @@ impl TopicTail {
         for partition_index in cursor::partition_indexes(&topic, *only_partition)? {
             // A partition that was added after the stream began is read from its start.
             let position = self.positions.entry(partition_index).or_insert(0);
-            let Some(partition) = topic.partition(partition_index) else { continue };
+            let Some(partition) = topic.partition(partition_index) else {
+                continue;
+            };
             let position_epoch = self.epochs.get(&partition_index).copied().map(LeaderEpoch);
             let epoch = position_epoch
                 .or(partition.election_state.assumed_offset_epoch())
@@ -173,7 +187,9 @@ impl TopicTail {
                 offset: Offset(*position),
             };
             // The position is checked against truncation. If the leader cannot tell now, the next call tries again.
-            let Ok(valid) = call.agent.validate_position(&topic, unchecked).await else { continue };
+            let Ok(valid) = call.agent.validate_position(&topic, unchecked).await else {
+                continue;
+            };
             *position = valid.offset.0;
             self.epochs.insert(partition_index, valid.epoch.0);
             if let Some(leader) = topic
@@ -181,7 +197,10 @@ impl TopicTail {
                 .and_then(|partition| partition.leader)
                 .filter(|leader| !self.leaders_in_flight.contains(leader))
             {
-                by_leader.entry(leader).or_default().push((partition_index, *position));
+                by_leader
+                    .entry(leader)
+                    .or_default()
+                    .push((partition_index, *position));
             }
         }
 
@@ -200,7 +219,9 @@ impl TopicTail {
             ));
         }
 
-        let Some(joined) = timeout(SECOND, self.fetches.join_next()).await else { return Ok(()) };
+        let Some(joined) = timeout(SECOND, self.fetches.join_next()).await else {
+            return Ok(());
+        };
         // No fetch is in flight if no partition has a leader and a valid position.
         let Some((leader, fetch_offsets, chunks)) = joined.transpose().map_err(internal)? else {
             sleep(FETCH_DELAY).await;
@@ -220,7 +241,8 @@ impl TopicTail {
                     if call.agent.last_truncation_epoch(topic.id, partition)
                         > self.epochs.get(&partition).copied().unwrap_or(0) => {}
                 Ok(chunk) if chunk.bytes.is_empty() => {
-                    self.positions.extend([(chunk.partition, chunk.next_offset)]);
+                    self.positions
+                        .extend([(chunk.partition, chunk.next_offset)]);
                 }
                 Ok(chunk) => self.chunks.push(chunk),
                 // The next call fetches again.
@@ -233,11 +255,14 @@ impl TopicTail {
         // An offset was out of range. That is no failure if a position is past its partition's end.
         if let Some(error) = offset_error {
             let mut is_explained = false;
-            for (partition_index, end) in
-                reader.high_watermarks(&Vec::from_iter(fetch_offsets.keys().copied())).await?
+            for (partition_index, end) in reader
+                .high_watermarks(&Vec::from_iter(fetch_offsets.keys().copied()))
+                .await?
             {
-                let Some(position) =
-                    self.positions.get_mut(&partition_index).filter(|position| **position > end)
+                let Some(position) = self
+                    .positions
+                    .get_mut(&partition_index)
+                    .filter(|position| **position > end)
                 else {
                     continue;
                 };
@@ -307,8 +332,10 @@ impl TopicTail {
             // With many partitions, a cursor for each record would outweigh the records.
             let has_cursor = self.positions.len() <= CURSOR_PER_RECORD_PARTITIONS_MAX
                 || events.len() + 1 == count;
-            events
-                .push((StreamEvent::Record(record), if has_cursor { self.cursor() } else { None }));
+            events.push((
+                StreamEvent::Record(record),
+                if has_cursor { self.cursor() } else { None },
+            ));
         }
 
         self.positions.insert(chunk.partition, chunk.next_offset);
@@ -353,11 +380,18 @@ async fn fetch_from_leader(
 
     let mut reservation = reader.agent.new_delivery_reservation(&reader.topic.name);
     let chunks = loop {
-        let fetched = reader.fetch(leader, &fetch_offsets, FETCH_BYTES, FETCH_WAIT_MS).await;
+        let fetched = reader
+            .fetch(leader, &fetch_offsets, FETCH_BYTES, FETCH_WAIT_MS)
+            .await;
         let mut chunks = fetched.unwrap_or_else(|error| vec![Err(error)]);
-        let non_empty = chunks.iter_mut().flatten().filter(|chunk| !chunk.bytes.is_empty());
+        let non_empty = chunks
+            .iter_mut()
+            .flatten()
+            .filter(|chunk| !chunk.bytes.is_empty());
         let is_reserved = reservation
-            .try_attach_to(&mut Vec::from_iter(non_empty.rev()), |chunk| &mut chunk.bytes);
+            .try_attach_to(&mut Vec::from_iter(non_empty.rev()), |chunk| {
+                &mut chunk.bytes
+            });
         if is_reserved {
             break chunks;
         }

@@ -25,7 +25,10 @@ impl AdminDispatcher {
         &self,
         handler: impl Fn(Caller, &[u8]) -> PendingResponse + Send + Sync + 'static,
     ) {
-        assert!(self.handler.set(Box::new(handler)).is_ok(), "orders have one receiver");
+        assert!(
+            self.handler.set(Box::new(handler)).is_ok(),
+            "orders have one receiver"
+        );
     }
 
     /// Begins to carry out an administrative request. `None` if no gateway serves it.

@@ -141,13 +141,24 @@ impl Cluster {
     ) -> BTreeMap<NodeId, NodeUsage> {
         let mut calls = JoinSet::new();
         let with_sizes = detail == UsageDetail::DisksAndReplicaSizes;
-        let timeout = if with_sizes { REPLICA_SIZES_TIMEOUT } else { DISK_USAGE_TIMEOUT };
-        for node in
-            self.node.image().brokers().filter(|broker| !broker.fenced).map(|broker| broker.id)
+        let timeout = if with_sizes {
+            REPLICA_SIZES_TIMEOUT
+        } else {
+            DISK_USAGE_TIMEOUT
+        };
+        for node in self
+            .node
+            .image()
+            .brokers()
+            .filter(|broker| !broker.fenced)
+            .map(|broker| broker.id)
         {
             let replicas = self.replicas.clone();
             calls.spawn(async move {
-                Some((node, replicas.fetch_disk_usage(node, with_sizes, timeout).await?))
+                Some((
+                    node,
+                    replicas.fetch_disk_usage(node, with_sizes, timeout).await?,
+                ))
             });
         }
         calls.join_all().await.into_iter().flatten().collect()
@@ -221,11 +232,17 @@ impl Cluster {
         let snapshot = self.make_plan(rebalance, PLANNED_MOVES_MAX).await;
         let is_enabled = self.node.config().balance.is_enabled;
         let describe = move || {
-            snapshot
-                .map(|snapshot| BalanceOverview { is_enabled, ..snapshot.to_overview(rebalance) })
+            snapshot.map(|snapshot| BalanceOverview {
+                is_enabled,
+                ..snapshot.to_overview(rebalance)
+            })
         };
         // The overview is empty only if the process is ending.
-        env::blocking(describe).await.ok().flatten().unwrap_or_default()
+        env::blocking(describe)
+            .await
+            .ok()
+            .flatten()
+            .unwrap_or_default()
     }
 }
 
@@ -278,7 +295,10 @@ impl PlanSnapshot {
         let mut running = Vec::from_iter(running);
         let mut planned = Vec::from_iter(planned);
         // Each node that a move adds or removes gains or loses one replica.
-        for PartitionMove { from, to, reason, .. } in running.iter().chain(&planned) {
+        for PartitionMove {
+            from, to, reason, ..
+        } in running.iter().chain(&planned)
+        {
             for node_load in nodes
                 .values_mut()
                 .filter(|node_load| from.contains(&node_load.node) != to.contains(&node_load.node))
@@ -404,7 +424,11 @@ impl PlanSnapshot {
                         .sum()
                 }),
                 disk_percent: usage.and_then(|usage| {
-                    usage.disks.iter().map(|disk| disk.used_percent_with(0)).max()
+                    usage
+                        .disks
+                        .iter()
+                        .map(|disk| disk.used_percent_with(0))
+                        .max()
                 }),
                 ..NodeBalance::default()
             };

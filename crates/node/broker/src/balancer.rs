@@ -105,9 +105,10 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
 fn may_need_moves(image: &Image) -> bool {
     let has_new_replication_factor = |topic: &Arc<metadata::TopicImage>| match topic.placement_mode
     {
-        PlacementMode::ReplicationFactor(factor) => {
-            topic.partitions.iter().any(|partition| partition.replicas.len() != usize::from(factor))
-        }
+        PlacementMode::ReplicationFactor(factor) => topic
+            .partitions
+            .iter()
+            .any(|partition| partition.replicas.len() != usize::from(factor)),
         PlacementMode::Automatic | PlacementMode::Manual => false,
     };
     image.balancer_state().rebalance.is_some()
@@ -121,7 +122,10 @@ fn may_need_moves(image: &Image) -> bool {
 }
 
 fn is_rebalancing_move(reason: MoveReason) -> bool {
-    matches!(reason, MoveReason::Racks | MoveReason::Bytes | MoveReason::Replicas)
+    matches!(
+        reason,
+        MoveReason::Racks | MoveReason::Bytes | MoveReason::Replicas
+    )
 }
 
 impl Balancer {
@@ -131,19 +135,29 @@ impl Balancer {
 
     /// Tracks since when each node has been down. Schedules a rebalance if a node that counted as dead is back.
     fn track_down_nodes(&mut self, image: &Image) {
-        self.is_rebalance_due |=
-            self.cluster.dead_nodes().into_iter().any(|node| image.is_alive(node));
+        self.is_rebalance_due |= self
+            .cluster
+            .dead_nodes()
+            .into_iter()
+            .any(|node| image.is_alive(node));
         let now = self.now();
         let mut down_since = self.cluster.down_since.lock();
-        let down_nodes = image.brokers().filter(|broker| broker.fenced).map(|broker| broker.id);
-        *down_since =
-            down_nodes.map(|node| (node, down_since.get(&node).copied().unwrap_or(now))).collect();
+        let down_nodes = image
+            .brokers()
+            .filter(|broker| broker.fenced)
+            .map(|broker| broker.id);
+        *down_since = down_nodes
+            .map(|node| (node, down_since.get(&node).copied().unwrap_or(now)))
+            .collect();
     }
 
     /// Submits a decision of the balancer to the controller. Returns whether it was accepted.
     async fn submit_decision(&self, decision: PlacementCommand) -> bool {
-        let outcome =
-            self.cluster.node.submit_update(metadata::Operation::ManagePlacement(decision)).await;
+        let outcome = self
+            .cluster
+            .node
+            .submit_update(metadata::Operation::ManagePlacement(decision))
+            .await;
         let is_accepted = matches!(outcome, Ok(Ok(())));
         if !is_accepted {
             tracing::debug!(?outcome, "the balancer tries again");
@@ -174,7 +188,11 @@ impl Balancer {
 
         let full_percent = self.cluster.node.config().balance.full_percent;
         let has_full_disk = |report: replicas::requests::NodeUsage| {
-            report.usage.disks.iter().any(|disk| disk.used_percent_with(0) >= full_percent)
+            report
+                .usage
+                .disks
+                .iter()
+                .any(|disk| disk.used_percent_with(0) >= full_percent)
         };
         dead_count > 0
             || may_need_moves(image)
@@ -198,7 +216,9 @@ impl Balancer {
         }
         if self.is_rebalance_due
             && self
-                .submit_decision(PlacementCommand::StartRebalance(RebalanceTrigger::Automatic))
+                .submit_decision(PlacementCommand::StartRebalance(
+                    RebalanceTrigger::Automatic,
+                ))
                 .await
         {
             self.is_rebalance_due = false;
@@ -206,8 +226,11 @@ impl Balancer {
 
         // An upgraded cluster keeps its placement until a node has joined or an operator has requested balancing.
         let may_rebalance = is_enabled && state.is_activated;
-        let auto_rebalance =
-            if may_rebalance { AutoRebalance::Allowed } else { AutoRebalance::Off };
+        let auto_rebalance = if may_rebalance {
+            AutoRebalance::Allowed
+        } else {
+            AutoRebalance::Off
+        };
         if !self.is_plan_due(image, auto_rebalance).await {
             return;
         }
@@ -219,23 +242,39 @@ impl Balancer {
             may_rebalance.then_some(Tolerance::LOOSE)
         };
 
-        let Some(PlanSnapshot { image, mut plan, usage }) =
-            self.cluster.make_plan(tolerance, PLANNED_MOVES_MAX).await
+        let Some(PlanSnapshot {
+            image,
+            mut plan,
+            usage,
+        }) = self.cluster.make_plan(tolerance, PLANNED_MOVES_MAX).await
         else {
             return;
         };
 
         // If a node has not responded, version 0 makes the next pass plan again.
-        let have_all_responded =
-            image.brokers().all(|broker| broker.fenced || usage.contains_key(&broker.id));
+        let have_all_responded = image
+            .brokers()
+            .all(|broker| broker.fenced || usage.contains_key(&broker.id));
         self.planned_at = self.now();
-        self.planned_version = if have_all_responded { image.version() } else { 0 };
+        self.planned_version = if have_all_responded {
+            image.version()
+        } else {
+            0
+        };
 
         let is_uneven = state.rebalance.is_none()
-            && plan.moves.iter().any(|planned_move| is_rebalancing_move(planned_move.reason));
-        self.uneven_since = if is_uneven { self.uneven_since.or(Some(self.now())) } else { None };
-        self.is_rebalance_due |=
-            self.uneven_since.is_some_and(|since| self.now() >= since + IMBALANCE_GRACE_PERIOD);
+            && plan
+                .moves
+                .iter()
+                .any(|planned_move| is_rebalancing_move(planned_move.reason));
+        self.uneven_since = if is_uneven {
+            self.uneven_since.or(Some(self.now()))
+        } else {
+            None
+        };
+        self.is_rebalance_due |= self
+            .uneven_since
+            .is_some_and(|since| self.now() >= since + IMBALANCE_GRACE_PERIOD);
         plan.moves.retain(|planned_move| {
             state.rebalance.is_some() || !is_rebalancing_move(planned_move.reason)
         });
@@ -279,8 +318,12 @@ impl Balancer {
         let can_unregister = |broker_id: &NodeId| {
             !image.balancer_state().is_paused && may_leave(image, &controller_defaults, *broker_id)
         };
-        let mut leaving =
-            Vec::from_iter(image.brokers().map(|broker| broker.id).filter(can_unregister));
+        let mut leaving = Vec::from_iter(
+            image
+                .brokers()
+                .map(|broker| broker.id)
+                .filter(can_unregister),
+        );
 
         // This node last, because it stops then.
         leaving.sort_by_key(|broker_id| *broker_id == node.id);
@@ -304,7 +347,8 @@ impl Balancer {
                 }
             }
             if has_verified_copies {
-                self.submit_decision(PlacementCommand::RemoveNode(broker_id)).await;
+                self.submit_decision(PlacementCommand::RemoveNode(broker_id))
+                    .await;
             }
         }
     }

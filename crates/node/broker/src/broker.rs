@@ -90,8 +90,16 @@ impl Broker {
 
     /// Waits for the metadata quorum, registers the node, opens its partitions, starts the background work, and requests to be unfenced.
     async fn register_and_open(opened: OpenedNode) -> Result<Arc<Broker>, StartError> {
-        let OpenedNode { env, config, endpoints, claimed_dirs, quorum, recovery, guard, bucket } =
-            opened;
+        let OpenedNode {
+            env,
+            config,
+            endpoints,
+            claimed_dirs,
+            quorum,
+            recovery,
+            guard,
+            bucket,
+        } = opened;
         let stored_image = quorum.image();
         let started_at = env.clock.monotonic();
 
@@ -106,14 +114,19 @@ impl Broker {
             registration = register_broker(&env, &quorum, &config, claimed_dirs, endpoints) => registration,
             halt_error = quorum.halted() => Err(halt_error.into()),
         };
-        let NodeRegistration { log_dirs, epoch, may_be_stale, is_intact, is_alone } =
-            match registration {
-                Ok(registration) => registration,
-                Err(error) => {
-                    quorum.shutdown().await;
-                    return Err(error);
-                }
-            };
+        let NodeRegistration {
+            log_dirs,
+            epoch,
+            may_be_stale,
+            is_intact,
+            is_alone,
+        } = match registration {
+            Ok(registration) => registration,
+            Err(error) => {
+                quorum.shutdown().await;
+                return Err(error);
+            }
+        };
         start_snapshot.is_intact = is_intact;
 
         // A node that has just joined or caught up learns only now that its cluster is secured.
@@ -161,7 +174,13 @@ impl Broker {
         broker.spawn_background_work(changes);
         // From here on, it can lead partitions.
         if !is_alone
-            && node.submit(Operation::UnfenceBroker { node: node.id, epoch }).await.is_err()
+            && node
+                .submit(Operation::UnfenceBroker {
+                    node: node.id,
+                    epoch,
+                })
+                .await
+                .is_err()
         {
             // The majority was lost just now. The node repeats the request when it is back.
             broker.membership.notify_if_fenced(&node.image());
@@ -190,7 +209,10 @@ impl Broker {
             flush_interval_changed: Arc::default(),
         };
 
-        let settings = Arc::new(Settings { node: node.clone(), guard: guard.clone() });
+        let settings = Arc::new(Settings {
+            node: node.clone(),
+            guard: guard.clone(),
+        });
         let cluster = Arc::new(Cluster {
             node: node.clone(),
             replicas: replicas.clone(),
@@ -211,7 +233,10 @@ impl Broker {
                 cluster: cluster.clone(),
             }),
             settings,
-            accounts: Accounts { node: node.clone(), guard: guard.clone() },
+            accounts: Accounts {
+                node: node.clone(),
+                guard: guard.clone(),
+            },
             cluster,
             membership: Arc::new(Membership::new(replicas.clone())),
             recovery,
@@ -230,8 +255,13 @@ impl Broker {
     /// Starts the broker's background tasks and threads. `changes` is the stream of metadata changes to apply.
     fn spawn_background_work(self: &Arc<Broker>, changes: Watch) {
         let mut tasks = self.tasks.lock();
-        let MetadataApplier { node, replicas, observer, maintenance: maintenance_requests, .. } =
-            &*self.applier;
+        let MetadataApplier {
+            node,
+            replicas,
+            observer,
+            maintenance: maintenance_requests,
+            ..
+        } = &*self.applier;
         tasks.spawn(self.clone().follow_metadata(changes));
         tasks.spawn(self.guard.clone().watch_certificates());
         tasks.spawn(self.accounts.clone().maintain_node_keys());
@@ -259,7 +289,10 @@ impl Broker {
             replicas: replicas.clone(),
             observer: observer.clone(),
         };
-        tasks.spawn(upkeep::run(Arc::new(log_maintenance), maintenance_requests.clone()));
+        tasks.spawn(upkeep::run(
+            Arc::new(log_maintenance),
+            maintenance_requests.clone(),
+        ));
         tasks.spawn(full_disk::monitor_disk_space(
             replicas.clone(),
             maintenance_requests.clone(),
@@ -271,7 +304,9 @@ impl Broker {
         ));
 
         let replicas_to_recover = replicas.clone();
-        node.env.supervisor.spawn_blocking(move || replicas_to_recover.recover_unclean_logs());
+        node.env
+            .supervisor
+            .spawn_blocking(move || replicas_to_recover.recover_unclean_logs());
         cleaner::start(replicas);
         scrub::start(&self.scrub, replicas);
         self.indexer.start(replicas);
@@ -301,7 +336,10 @@ impl Broker {
                 broker.node.applied_version.send_replace(image.version());
             });
             if let Err(error) = apply_task.await {
-                self.node.env.supervisor.fail(format!("cannot apply a metadata change: {error}"));
+                self.node
+                    .env
+                    .supervisor
+                    .fail(format!("cannot apply a metadata change: {error}"));
             }
         }
     }

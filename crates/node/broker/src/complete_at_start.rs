@@ -49,18 +49,32 @@ impl StartSnapshot {
         for topic in image.topics() {
             for (partition_index, partition) in (0..).zip(&topic.partitions) {
                 let is_incomplete = |node: &&NodeId| {
-                    partition.isr_and_elr().all(|complete_node| complete_node != **node)
+                    partition
+                        .isr_and_elr()
+                        .all(|complete_node| complete_node != **node)
                 };
                 let nodes = partition.replicas.iter().filter(is_incomplete);
                 incomplete.extend(nodes.map(|node| ((topic.id, partition_index), *node)));
             }
         }
-        let broker_epochs = image.brokers().map(|broker| (broker.id, broker.epoch)).collect();
-        StartSnapshot { started_at, seen_at, incomplete, broker_epochs, is_intact: false }
+        let broker_epochs = image
+            .brokers()
+            .map(|broker| (broker.id, broker.epoch))
+            .collect();
+        StartSnapshot {
+            started_at,
+            seen_at,
+            incomplete,
+            broker_epochs,
+            is_intact: false,
+        }
     }
 
     pub(crate) fn report(&self, now: Duration) -> StartReport {
-        StartReport { start: self.clone(), now }
+        StartReport {
+            start: self.clone(),
+            now,
+        }
     }
 }
 
@@ -75,11 +89,17 @@ pub(crate) fn was_complete_since_start(
     candidate: NodeId,
     witness: NodeId,
 ) -> bool {
-    let Some(candidate_report) = reports.get(&candidate) else { return false };
-    let candidate_uptime = candidate_report.now.saturating_sub(candidate_report.start.started_at);
+    let Some(candidate_report) = reports.get(&candidate) else {
+        return false;
+    };
+    let candidate_uptime = candidate_report
+        .now
+        .saturating_sub(candidate_report.start.started_at);
 
     // The check of the disks covers only the last restart. So what counts is only the process before that restart, which has this broker epoch.
-    let Some(witness_report) = reports.get(&witness) else { return false };
+    let Some(witness_report) = reports.get(&witness) else {
+        return false;
+    };
     let intact_since_epoch = witness_report.start.broker_epochs.get(&witness);
 
     witness_report.start.is_intact
@@ -119,11 +139,26 @@ mod tests {
 
     #[test]
     fn only_a_replica_that_was_complete_since_the_first_started_counts() {
-        assert!(counts_node_2(10, [false, true], true), "it only reported its crash earlier");
-        assert!(counts_node_2(2, [true, false], true), "it only started later");
-        assert!(!counts_node_2(10, [false, false], true), "it was behind before the crash");
-        assert!(!counts_node_2(60, [false, true], true), "it fell behind after its own start");
-        assert!(!counts_node_2(10, [true, true], false), "its disk was replaced");
+        assert!(
+            counts_node_2(10, [false, true], true),
+            "it only reported its crash earlier"
+        );
+        assert!(
+            counts_node_2(2, [true, false], true),
+            "it only started later"
+        );
+        assert!(
+            !counts_node_2(10, [false, false], true),
+            "it was behind before the crash"
+        );
+        assert!(
+            !counts_node_2(60, [false, true], true),
+            "it fell behind after its own start"
+        );
+        assert!(
+            !counts_node_2(10, [true, true], false),
+            "its disk was replaced"
+        );
     }
 
     #[test]
@@ -133,12 +168,16 @@ mod tests {
             let mut start = StartSnapshot::new(Duration::ZERO, Duration::ZERO, &Image::default());
             start.is_intact = true;
             start.broker_epochs.insert(NodeId(2), epoch);
-            start.incomplete.extend((!is_complete).then_some((key, NodeId(2))));
+            start
+                .incomplete
+                .extend((!is_complete).then_some((key, NodeId(2))));
             start.report(Duration::ZERO)
         };
         let counts_after = |epoch: i64| {
-            let reports =
-                BTreeMap::from([(NodeId(1), report(7, true)), (NodeId(2), report(epoch, false))]);
+            let reports = BTreeMap::from([
+                (NodeId(1), report(7, true)),
+                (NodeId(2), report(epoch, false)),
+            ]);
             was_complete_since_start(&reports, key, NodeId(1), NodeId(2))
         };
 

@@ -104,9 +104,14 @@ pub struct Settings {
 impl Settings {
     /// Registers the handler that checks a change of this node's settings for another node.
     pub(crate) fn register_handlers(self: &Arc<Settings>) {
-        self.node.link().serve(self, async |settings: Arc<Settings>, CheckSettings(request), _| {
-            settings.validate_change(&request).map_err(|error| error.to_string())
-        });
+        self.node.link().serve(
+            self,
+            async |settings: Arc<Settings>, CheckSettings(request), _| {
+                settings
+                    .validate_change(&request)
+                    .map_err(|error| error.to_string())
+            },
+        );
     }
     /// Changes the settings of several resources independently: validates each request, and submits the valid ones to the controller. Returns a result for each request, in order.
     ///
@@ -160,8 +165,11 @@ impl Settings {
             // Only that node knows the settings that it was started with.
             ConfigResource::Broker(node) if node != self.node.id => {
                 let check_request = CheckSettings(request.clone());
-                let response =
-                    self.node.link().call(node, &check_request, SETTINGS_CHECK_TIMEOUT).await;
+                let response = self
+                    .node
+                    .link()
+                    .call(node, &check_request, SETTINGS_CHECK_TIMEOUT)
+                    .await;
                 let response = response.map_err(|error| QuorumUnavailable(error.to_string()))?;
                 response.map_err(AlterConfigError::RejectedByNode)
             }
@@ -209,8 +217,11 @@ impl Settings {
             RequestedChange::Incremental(edits) => {
                 let mut validated_edits = Vec::with_capacity(edits.len());
                 for (key, edit) in edits {
-                    let value =
-                        if let RequestedEdit::Set(value) = edit { Some(&**value) } else { None };
+                    let value = if let RequestedEdit::Set(value) = edit {
+                        Some(&**value)
+                    } else {
+                        None
+                    };
                     if !should_store(&request.resource, key, value) {
                         continue;
                     }
@@ -221,12 +232,18 @@ impl Settings {
                         RequestedEdit::Append(items) => {
                             let current_value =
                                 self.current_list(&request.resource, key, &new_overrides)?;
-                            ConfigEdit::Append { items: items.clone(), default: current_value }
+                            ConfigEdit::Append {
+                                items: items.clone(),
+                                default: current_value,
+                            }
                         }
                         RequestedEdit::Subtract(items) => {
                             let current_value =
                                 self.current_list(&request.resource, key, &new_overrides)?;
-                            ConfigEdit::Subtract { items: items.clone(), default: current_value }
+                            ConfigEdit::Subtract {
+                                items: items.clone(),
+                                default: current_value,
+                            }
                         }
                     };
                     apply_edit(&mut new_overrides, key, &edit, validate)?;
@@ -262,7 +279,12 @@ impl Settings {
                 .map(|_| ())
                 .map_err(|error| vec![error]),
             ConfigResource::Group(_) => {
-                let old_overrides = self.node.image().config(resource).cloned().unwrap_or_default();
+                let old_overrides = self
+                    .node
+                    .image()
+                    .config(resource)
+                    .cloned()
+                    .unwrap_or_default();
                 GroupSettings::validate_change(
                     self.node.config().settings(),
                     &old_overrides,
@@ -280,16 +302,21 @@ impl Settings {
                 };
             }
             ConfigResource::Broker(_) => {
-                let cluster_defaults =
-                    self.node.image().config(&ConfigResource::ClusterDefault).cloned();
+                let cluster_defaults = self
+                    .node
+                    .image()
+                    .config(&ConfigResource::ClusterDefault)
+                    .cloned();
                 self.node
                     .config_at_start
                     .with_dynamic(&cluster_defaults.unwrap_or_default(), new_overrides)
                     .map(|_| ())
             }
-            _ => {
-                self.node.config_at_start.with_dynamic(new_overrides, &BTreeMap::new()).map(|_| ())
-            }
+            _ => self
+                .node
+                .config_at_start
+                .with_dynamic(new_overrides, &BTreeMap::new())
+                .map(|_| ()),
         };
         match result.map_err(|errors| errors.into_iter().next()) {
             Err(Some(error)) => Err(error.into()),
@@ -305,18 +332,24 @@ impl Settings {
         overrides: &BTreeMap<String, String>,
     ) -> Result<String, AlterConfigError> {
         let (scope, defaults) = match resource {
-            ConfigResource::Topic(_) => {
-                (Scope::Topic, self.node.config().describe_topic(&BTreeMap::new()))
-            }
-            ConfigResource::Group(_) => {
-                (Scope::Group, self.node.config().describe_group(&BTreeMap::new()))
-            }
+            ConfigResource::Topic(_) => (
+                Scope::Topic,
+                self.node.config().describe_topic(&BTreeMap::new()),
+            ),
+            ConfigResource::Group(_) => (
+                Scope::Group,
+                self.node.config().describe_group(&BTreeMap::new()),
+            ),
             _ => (Scope::Broker, self.node.config().describe_broker()),
         };
 
         match lookup(scope, key) {
             Some(definition) if definition.value_type == ValueType::List => {}
-            _ => return Err(AlterConfigError::NotAList { key: key.to_owned() }),
+            _ => {
+                return Err(AlterConfigError::NotAList {
+                    key: key.to_owned(),
+                });
+            }
         }
 
         if let Some(value) = overrides.get(key) {
@@ -331,11 +364,20 @@ impl Settings {
     #[must_use]
     pub fn describe_topic_config(&self, topic: &str) -> Vec<DescribedConfig> {
         let image = self.node.image();
-        let overrides = image.config(&ConfigResource::Topic(topic.to_owned())).cloned();
-        let mut configs = self.node.config().describe_topic(&overrides.unwrap_or_default());
+        let overrides = image
+            .config(&ConfigResource::Topic(topic.to_owned()))
+            .cloned();
+        let mut configs = self
+            .node
+            .config()
+            .describe_topic(&overrides.unwrap_or_default());
         // Partition 0 stands for the whole topic.
-        let replication_factor = image.topic(topic).map_or(0, |topic| topic.replication_factor(0));
-        let min_in_sync = configs.iter_mut().find(|config| config.name == "min.insync.replicas");
+        let replication_factor = image
+            .topic(topic)
+            .map_or(0, |topic| topic.replication_factor(0));
+        let min_in_sync = configs
+            .iter_mut()
+            .find(|config| config.name == "min.insync.replicas");
         if let Some(config) = min_in_sync.filter(|config| config.source == Source::Default) {
             config.value = Some(default_min_in_sync(replication_factor).to_string());
         }
@@ -345,22 +387,36 @@ impl Settings {
     /// Describes every setting of a group.
     #[must_use]
     pub fn describe_group_config(&self, group: &str) -> Vec<DescribedConfig> {
-        let overrides = self.node.image().config(&ConfigResource::Group(group.to_owned())).cloned();
-        self.node.config().describe_group(&overrides.unwrap_or_default())
+        let overrides = self
+            .node
+            .image()
+            .config(&ConfigResource::Group(group.to_owned()))
+            .cloned();
+        self.node
+            .config()
+            .describe_group(&overrides.unwrap_or_default())
     }
 
     /// Describes every setting of this broker, as for `DescribeConfigs`. The default replication factor follows from the number of live brokers. Adds the release and the expiry of the first certificate as further entries.
     #[must_use]
     pub fn describe_broker_config(&self) -> Vec<DescribedConfig> {
         let mut configs = self.node.config().describe_broker();
-        let factor = configs.iter_mut().find(|config| config.name == "default.replication.factor");
+        let factor = configs
+            .iter_mut()
+            .find(|config| config.name == "default.replication.factor");
         if let Some(config) = factor.filter(|config| config.source == Source::Default) {
             config.value = Some(self.node.default_replication_factor().to_string());
-            config.synonyms.iter_mut().for_each(|synonym| synonym.value.clone_from(&config.value));
+            config
+                .synonyms
+                .iter_mut()
+                .for_each(|synonym| synonym.value.clone_from(&config.value));
         }
         configs.push(DescribedConfig::walser_version());
-        let expires_ms =
-            self.guard.certificates().first().map(|certificate| certificate.expires_ms);
+        let expires_ms = self
+            .guard
+            .certificates()
+            .first()
+            .map(|certificate| certificate.expires_ms);
         configs.extend(expires_ms.map(DescribedConfig::certificate_expiry));
         configs
     }
@@ -368,7 +424,11 @@ impl Settings {
     /// Describes the settings that were changed at run time for all brokers.
     #[must_use]
     pub fn describe_cluster_default_config(&self) -> Vec<DescribedConfig> {
-        let overrides = self.node.image().config(&ConfigResource::ClusterDefault).cloned();
+        let overrides = self
+            .node
+            .image()
+            .config(&ConfigResource::ClusterDefault)
+            .cloned();
         BrokerConfig::describe_cluster_defaults(&overrides.unwrap_or_default())
     }
 }
@@ -403,12 +463,14 @@ fn apply_edit(
             overrides.remove(key);
             return Ok(());
         }
-        ConfigEdit::Append { items, default: current_value } => {
-            config::list_append(current_value, items)
-        }
-        ConfigEdit::Subtract { items, default: current_value } => {
-            config::list_subtract(current_value, items)
-        }
+        ConfigEdit::Append {
+            items,
+            default: current_value,
+        } => config::list_append(current_value, items),
+        ConfigEdit::Subtract {
+            items,
+            default: current_value,
+        } => config::list_subtract(current_value, items),
     };
     overrides.insert(key.to_owned(), validate(key, &value)?);
     Ok(())

@@ -26,9 +26,14 @@ const HUNG_DISK_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 pub(crate) fn spawn(tasks: &mut JoinSet<()>, replicas: &Replicas, connections: Arc<Connections>) {
     let node = &replicas.node;
     let mut disks = BTreeMap::from_iter(
-        replicas.log_dirs.dirs().map(|dir| (dir.path().to_owned(), dir.latency().clone())),
+        replicas
+            .log_dirs
+            .dirs()
+            .map(|dir| (dir.path().to_owned(), dir.latency().clone())),
     );
-    disks.entry(node.config_at_start.metadata_log_dir.clone()).or_default();
+    disks
+        .entry(node.config_at_start.metadata_log_dir.clone())
+        .or_default();
 
     for (dir, latency) in disks {
         let probe = DiskProbe {
@@ -38,9 +43,16 @@ pub(crate) fn spawn(tasks: &mut JoinSet<()>, replicas: &Replicas, connections: A
             latency,
         };
         // The probe of a failed directory ends: nothing waits for it, however slowly it responds.
-        let log_dir = replicas.log_dirs.dirs().find(|log_dir| log_dir.path() == dir).cloned();
-        let has_failed =
-            move || log_dir.as_ref().is_some_and(|log_dir| log_dir.fatal_error().is_some());
+        let log_dir = replicas
+            .log_dirs
+            .dirs()
+            .find(|log_dir| log_dir.path() == dir)
+            .cloned();
+        let has_failed = move || {
+            log_dir
+                .as_ref()
+                .is_some_and(|log_dir| log_dir.fatal_error().is_some())
+        };
         tasks.spawn(probe.run_periodically(node.quorum.clone(), has_failed));
     }
     tasks.spawn(disconnect_clients_when_hung(node.clone(), connections));
@@ -97,7 +109,10 @@ impl DiskProbe {
                 // Only the time counts. The log reports full and failed disks.
                 _ = probe.write_and_read_page();
                 let now = probe.env.clock.monotonic();
-                probe.latency.probes.end(now.saturating_sub(start_time), now);
+                probe
+                    .latency
+                    .probes
+                    .end(now.saturating_sub(start_time), now);
             })
             .await;
         }
@@ -113,7 +128,10 @@ impl DiskProbe {
         let file = self.env.disk.open(&self.path, self.mode)?;
         file.write_all_at(&[IoSlice::new(page)], 0)?;
         file.sync_data()?;
-        self.env.disk.open(&self.path, OpenMode::Read)?.read_exact_uncached(page, 0)
+        self.env
+            .disk
+            .open(&self.path, OpenMode::Read)?
+            .read_exact_uncached(page, 0)
     }
 }
 

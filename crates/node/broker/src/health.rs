@@ -59,7 +59,9 @@ pub struct HealthProblem {
 impl fmt::Display for HealthProblem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {}", self.summary, self.fix)?;
-        self.command.as_ref().map_or(Ok(()), |command| write!(f, " Run: {command}"))
+        self.command
+            .as_ref()
+            .map_or(Ok(()), |command| write!(f, " Run: {command}"))
     }
 }
 
@@ -80,7 +82,10 @@ fn critical_problem(
 }
 
 fn warning_problem(id: &'static str, summary: String, fix: &'static str) -> HealthProblem {
-    HealthProblem { is_critical: false, ..critical_problem(id, summary, fix, None) }
+    HealthProblem {
+        is_critical: false,
+        ..critical_problem(id, summary, fix, None)
+    }
 }
 
 impl Cluster {
@@ -94,10 +99,13 @@ impl Cluster {
         if health.has_majority {
             // Without a majority, the image may be long out of date.
             health.problems.extend(partition_problems(&image));
+            health.problems.extend(disk_problems(
+                &image,
+                self.has_unhealthy_disk().then_some(self.node.id),
+            ));
             health
                 .problems
-                .extend(disk_problems(&image, self.has_unhealthy_disk().then_some(self.node.id)));
-            health.problems.extend(clock_problems(&status, &self.node.quorum));
+                .extend(clock_problems(&status, &self.node.quorum));
             health.problems.extend(setting_problems(&image));
             health.problems.extend(self.bucket_problems());
             health.problems.extend(self.read_only_bucket_problem());
@@ -117,7 +125,10 @@ impl Cluster {
     }
 
     fn has_unhealthy_disk(&self) -> bool {
-        self.replicas.log_dirs.dirs().any(|dir| dir.is_full() || dir.fatal_error().is_some())
+        self.replicas
+            .log_dirs
+            .dirs()
+            .any(|dir| dir.is_full() || dir.fatal_error().is_some())
     }
 
     /// The health problems that only this node knows: those with tiered storage, slow links and reads, and the damaged records that it has found.
@@ -164,7 +175,9 @@ impl ClusterHealth {
     }
 
     fn has_hung_disk(&self) -> bool {
-        self.problems.iter().any(|problem| problem.id == "hung_disk" && problem.is_critical)
+        self.problems
+            .iter()
+            .any(|problem| problem.id == "hung_disk" && problem.is_critical)
     }
     /// The health that follows from the metadata quorum alone: whether there is a majority, and which nodes are silent, down or drained.
     fn from_quorum(node: NodeId, quorum: &Quorum, status: &QuorumStatus) -> ClusterHealth {
@@ -197,7 +210,12 @@ impl ClusterHealth {
             is_waiting: false,
             has_majority,
             version: Some(image.level().0),
-            silent: status.peers.iter().filter(is_silent).map(|peer| peer.node.0).collect(),
+            silent: status
+                .peers
+                .iter()
+                .filter(is_silent)
+                .map(|peer| peer.node.0)
+                .collect(),
             down: image
                 .brokers()
                 .filter(|broker| broker.fenced)
@@ -220,7 +238,12 @@ impl ClusterHealth {
         };
         if quorum.reports_hung_disk(node) {
             let summary = format!("Node {node} has a hung disk, and cannot finish its start.");
-            health.problems.push(critical_problem("hung_disk", summary, HUNG_DISK_ADVICE, None));
+            health.problems.push(critical_problem(
+                "hung_disk",
+                summary,
+                HUNG_DISK_ADVICE,
+                None,
+            ));
         } else if health.has_majority {
             let summary = "This node is catching up with the cluster's metadata.".to_owned();
             health.problems.push(critical_problem(
@@ -236,7 +259,11 @@ impl ClusterHealth {
     /// Adapts the advice for a node whose address has changed: `--join` instead of a recovery. That loses nothing, and the other nodes
     /// have probably moved too.
     pub(crate) fn with_advice_for_new_address(mut self) -> ClusterHealth {
-        for problem in self.problems.iter_mut().filter(|problem| problem.id == "no_majority") {
+        for problem in self
+            .problems
+            .iter_mut()
+            .filter(|problem| problem.id == "no_majority")
+        {
             problem.command = Some("walser start --join HOST:PORT,HOST:PORT,...".to_owned());
         }
         self
@@ -256,7 +283,11 @@ impl ClusterHealth {
             "Start the nodes on the join list. A new cluster needs all of them, and an existing one a majority of its voters.",
             None,
         );
-        ClusterHealth { is_waiting: true, problems: vec![problem], ..ClusterHealth::default() }
+        ClusterHealth {
+            is_waiting: true,
+            problems: vec![problem],
+            ..ClusterHealth::default()
+        }
     }
 }
 
@@ -264,9 +295,17 @@ impl ClusterHealth {
 fn no_majority_problem(status: &QuorumStatus) -> HealthProblem {
     let mut summary =
         "This node cannot reach a majority of the cluster, and takes no records.".to_owned();
-    for PeerStatus { node, address, reachability, .. } in &status.peers {
-        let peer_name =
-            format!(" Node {node} at {}", address.as_deref().unwrap_or("an unknown address"));
+    for PeerStatus {
+        node,
+        address,
+        reachability,
+        ..
+    } in &status.peers
+    {
+        let peer_name = format!(
+            " Node {node} at {}",
+            address.as_deref().unwrap_or("an unknown address")
+        );
         summary += &match reachability {
             Reachability::Answers => continue,
             Reachability::CatchesUp => {
@@ -342,7 +381,12 @@ impl LeaderlessPartitions {
             let awaits_second_replica =
                 image.lacks_second_replica(partition) && partition.isr_and_elr().count() == 1;
             let candidates: Vec<NodeId> = if awaits_all_replicas || awaits_second_replica {
-                partition.replicas.iter().copied().filter(is_member).collect()
+                partition
+                    .replicas
+                    .iter()
+                    .copied()
+                    .filter(is_member)
+                    .collect()
             } else {
                 partition.isr_and_elr().filter(is_member).collect()
             };
@@ -362,8 +406,11 @@ impl LeaderlessPartitions {
 
 /// The health problems of partitions that have no leader, or only one replica with all acknowledged records.
 fn partition_problems(image: &Image) -> Vec<HealthProblem> {
-    let LeaderlessPartitions { waiting_count, awaited_nodes, unrecoverable_count } =
-        LeaderlessPartitions::from_image(image);
+    let LeaderlessPartitions {
+        waiting_count,
+        awaited_nodes,
+        unrecoverable_count,
+    } = LeaderlessPartitions::from_image(image);
     let partitions = image.topics().flat_map(|topic| &topic.partitions);
     let single_copy_count = partitions
         .filter(|partition| partition.replicas.len() > 1 && partition.isr_and_elr().count() == 1)
@@ -376,8 +423,15 @@ fn partition_problems(image: &Image) -> Vec<HealthProblem> {
         .any(|partition| partition.leader.is_none() && image.lacks_second_replica(partition));
 
     if waiting_count > 0 {
-        let nodes: Vec<String> = awaited_nodes.iter().map(|node| format!("node {node}")).collect();
-        let nodes = if nodes.is_empty() { "their replicas".to_owned() } else { nodes.join(" or ") };
+        let nodes: Vec<String> = awaited_nodes
+            .iter()
+            .map(|node| format!("node {node}"))
+            .collect();
+        let nodes = if nodes.is_empty() {
+            "their replicas".to_owned()
+        } else {
+            nodes.join(" or ")
+        };
         problems.push(critical_problem(
             "offline",
             format!("Partitions without a leader: {waiting_count}, including those of internal topics. They wait for {nodes}."),
@@ -419,8 +473,9 @@ fn partition_problems(image: &Image) -> Vec<HealthProblem> {
 fn disk_problems(image: &Image, local_node: Option<NodeId>) -> impl Iterator<Item = HealthProblem> {
     let has_unhealthy_disk =
         move |node| !image.unwritable_directories(node).is_empty() || local_node == Some(node);
-    let nodes =
-        image.brokers().filter(move |broker| !broker.fenced && has_unhealthy_disk(broker.id));
+    let nodes = image
+        .brokers()
+        .filter(move |broker| !broker.fenced && has_unhealthy_disk(broker.id));
     nodes.map(|node| {
         warning_problem(
             "ailing",

@@ -88,7 +88,9 @@ impl IntegrityChecks {
             isr.is_some_and(|isr| isr.contains(node)) && !image.is_damaged(**node, topic, partition)
         };
 
-        let Some(&node) = staying.iter().find(is_candidate) else { return false };
+        let Some(&node) = staying.iter().find(is_candidate) else {
+            return false;
+        };
         let is_new_check = self.running.insert((topic, partition, node));
         if is_new_check {
             let replicas = self.replicas.clone();
@@ -109,6 +111,7 @@ impl IntegrityChecks {
 
     /// Drops the results that the balancer's planning pass has not used, because they would be stale by the time they are needed.
     pub fn forget_unused(&mut self) {
-        self.verified_replicas.retain(|_, is_needed| std::mem::take(is_needed));
+        self.verified_replicas
+            .retain(|_, is_needed| std::mem::take(is_needed));
     }
 }

@@ -47,7 +47,10 @@ impl Membership {
 
     /// Wakes [`Membership::run_unfence_loop`] if `image` shows this node as fenced.
     pub(crate) fn notify_if_fenced(&self, image: &Image) {
-        if image.broker(self.node.id).is_some_and(|broker| broker.fenced) {
+        if image
+            .broker(self.node.id)
+            .is_some_and(|broker| broker.fenced)
+        {
             self.fenced_signal.notify_one();
         }
     }
@@ -68,8 +71,10 @@ impl Membership {
 
                 if !self.node.is_cut_off_from_quorum() {
                     tracing::info!("the cluster counts this node as down; asking to be admitted");
-                    let unfence =
-                        Operation::UnfenceBroker { node: self.node.id, epoch: broker_epoch };
+                    let unfence = Operation::UnfenceBroker {
+                        node: self.node.id,
+                        epoch: broker_epoch,
+                    };
                     if let Err(error) = self.node.submit(unfence).await {
                         tracing::warn!(%error, "this node is not admitted to the cluster yet");
                     }
@@ -82,7 +87,11 @@ impl Membership {
     /// Returns when every log directory has failed and other nodes can take over. The node should stop then: as a leader it rejects all writes, and as a follower it holds them up. A node that is alone stays, because its records can still be read.
     pub async fn wait_until_disks_failed(&self) {
         while self.node.quorum.is_alone()
-            || self.replicas.log_dirs.dirs().any(|dir| dir.fatal_error().is_none())
+            || self
+                .replicas
+                .log_dirs
+                .dirs()
+                .any(|dir| dir.fatal_error().is_none())
         {
             env::clock::sleep(DISK_CHECK_INTERVAL).await;
         }
@@ -104,12 +113,20 @@ impl Membership {
         let mut metadata_version = self.node.applied_version.subscribe();
 
         // The sender lives as long as `self`.
-        let _ = metadata_version.wait_for(|_| self.is_removed()).await.map(drop);
+        let _ = metadata_version
+            .wait_for(|_| self.is_removed())
+            .await
+            .map(drop);
         loop {
             // The request that removed it may still wait for its response here.
             env::clock::sleep(REMOVAL_LINGER).await;
             if self.node.is_cut_off_from_quorum()
-                || self.node.quorum_status().voters.iter().all(|voter| voter.node != self.node.id)
+                || self
+                    .node
+                    .quorum_status()
+                    .voters
+                    .iter()
+                    .all(|voter| voter.node != self.node.id)
             {
                 return;
             }
@@ -124,9 +141,14 @@ impl Membership {
         if self.node.quorum.is_alone() {
             return;
         }
-        let Some(broker) = image.broker(self.node.id) else { return };
+        let Some(broker) = image.broker(self.node.id) else {
+            return;
+        };
 
-        let hand_over = Operation::ControlledShutdown { node: self.node.id, epoch: broker.epoch };
+        let hand_over = Operation::ControlledShutdown {
+            node: self.node.id,
+            epoch: broker.epoch,
+        };
         match env::clock::timeout(HAND_OVER_TIMEOUT, self.node.submit(hand_over)).await {
             Some(Ok(_)) => {}
             Some(Err(error)) => tracing::warn!(%error, "other nodes could not take over in time"),

@@ -87,21 +87,32 @@ async fn handle_operator_request(node: &NodeMessageHandler, message: &[u8]) -> V
 
     let response = async {
         let request = serde_json::from_slice(
-            message.strip_prefix(OPERATOR_REQUEST_PREFIX).unwrap_or_default(),
+            message
+                .strip_prefix(OPERATOR_REQUEST_PREFIX)
+                .unwrap_or_default(),
         );
         match request.map_err(|error| format!("the node does not know this question: {error}"))? {
             OperatorRequest::Condition => to_json(&Ok(node.health())),
-            OperatorRequest::Overview { as_if_asked: includes_rebalance } => {
-                to_json(&Ok(running_broker()?.cluster().balance_overview(includes_rebalance).await))
-            }
+            OperatorRequest::Overview {
+                as_if_asked: includes_rebalance,
+            } => to_json(&Ok(running_broker()?
+                .cluster()
+                .balance_overview(includes_rebalance)
+                .await)),
             OperatorRequest::PlanCluster => to_json(&recovery()?.plan().await),
             OperatorRequest::RecoverCluster { survivors, newest } => {
                 to_json(&recovery()?.recover(survivors, newest).await)
             }
             OperatorRequest::PlanPartitions { topic } => to_json(
-                &running_broker()?.cluster().plan_partition_recovery(topic.as_deref()).await,
+                &running_broker()?
+                    .cluster()
+                    .plan_partition_recovery(topic.as_deref())
+                    .await,
             ),
         }
     };
-    response.await.or_else(|reason| to_json::<()>(&Err(reason))).unwrap_or_default()
+    response
+        .await
+        .or_else(|reason| to_json::<()>(&Err(reason)))
+        .unwrap_or_default()
 }

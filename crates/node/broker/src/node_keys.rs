@@ -32,7 +32,9 @@ impl Accounts {
         while self.guard.has_managed_key() {
             let changes = [self.local_key_update(), self.revocations_of_former_nodes()].concat();
             // The next iteration repeats what has failed.
-            let _ = self.change_policy(&self.guard.local_node_caller(), changes).await;
+            let _ = self
+                .change_policy(&self.guard.local_node_caller(), changes)
+                .await;
             env::clock::sleep(RELOAD_EVERY).await;
         }
     }
@@ -68,11 +70,14 @@ impl Accounts {
         for (&node, key_id) in keys.iter().filter(|(node, _)| !is_member(NodeId(**node))) {
             // Two kinds of keys are removed without a revocation. A cluster that was restored from a backup lists the keys of nodes that were never its members: they have no registered log directories. And a node that has joined with a copy of another's data directory still uses that node's key.
             let was_member = !image.directories(NodeId(node)).is_empty();
-            let is_in_use =
-                keys.iter().any(|(other, id)| id == key_id && is_member(NodeId(*other)));
+            let is_in_use = keys
+                .iter()
+                .any(|(other, id)| id == key_id && is_member(NodeId(*other)));
             if was_member && !is_in_use {
-                changes
-                    .push(PolicyChange::RevokeKey { id: key_id.clone(), subject: String::new() });
+                changes.push(PolicyChange::RevokeKey {
+                    id: key_id.clone(),
+                    subject: String::new(),
+                });
             }
             changes.push(PolicyChange::SetNodeKey(node, None));
         }

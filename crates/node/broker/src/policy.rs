@@ -58,8 +58,9 @@ impl Accounts {
             }
             outcome
         });
-        let results =
-            submit_and_audit.await.map_err(|error| QuorumUnavailable(error.to_string()))??;
+        let results = submit_and_audit
+            .await
+            .map_err(|error| QuorumUnavailable(error.to_string()))??;
         self.node.wait_until_applied().await;
         self.node.wait_for_metadata_on_all_nodes().await;
         Ok(results)
@@ -73,14 +74,20 @@ impl Accounts {
             return Operation::ChangePolicy(changes);
         }
         let login = caller.login().cloned();
-        Operation::ChangePolicyAs { login, administrators: self.guard.administrators(), changes }
+        Operation::ChangePolicyAs {
+            login,
+            administrators: self.guard.administrators(),
+            changes,
+        }
     }
 
     /// The users, ACLs, quotas and tokens with every change that the cluster has made so far.
     #[env::boxed]
     pub async fn newest_policy(&self) -> Result<Arc<Policy>, QuorumUnavailable> {
         // An empty change goes through the controller, so this node is up to date when it returns.
-        self.node.submit(Operation::ChangePolicy(Vec::new())).await?;
+        self.node
+            .submit(Operation::ChangePolicy(Vec::new()))
+            .await?;
         Ok(self.guard.policy())
     }
 
@@ -106,11 +113,16 @@ impl Accounts {
         };
 
         if let Some(configured_password) = &config.security.admin_password {
-            return self.apply_admin_password(admin, configured_password).await.map(|()| None);
+            return self
+                .apply_admin_password(admin, configured_password)
+                .await
+                .map(|()| None);
         }
 
         let is_stored_user = |principal: &String| {
-            principal.strip_prefix("User:").is_some_and(|name| policy.users().contains_key(name))
+            principal
+                .strip_prefix("User:")
+                .is_some_and(|name| policy.users().contains_key(name))
         };
         // An operator has deleted the first super user and made another user an administrator, so the first must not come back.
         let is_replaced = policy.user_id(admin).is_none()
@@ -120,7 +132,9 @@ impl Accounts {
                 .is_some_and(|administrators| administrators.has_admin_with_password(&policy));
         let has_other_logins = config.security.super_users.iter().any(is_stored_user)
             || is_replaced
-            || listeners.iter().any(|listener| !listener.plain_users.is_empty());
+            || listeners
+                .iter()
+                .any(|listener| !listener.plain_users.is_empty());
         // A node that joins a cluster gets the users from there.
         if has_other_logins || !config.cluster_join.is_empty() {
             return Ok(None);
@@ -182,7 +196,12 @@ impl Accounts {
     }
 
     fn admin_password_record(&self, admin: &str, password: &Secret) -> AdminPassword {
-        AdminPassword::new(self.node.id.0, admin, password.expose(), &self.node.env.random.id())
+        AdminPassword::new(
+            self.node.id.0,
+            admin,
+            password.expose(),
+            &self.node.env.random.id(),
+        )
     }
 
     /// Makes changes to users that the node's settings call for, and no client. Fails if any of them is invalid.
@@ -199,14 +218,19 @@ impl Accounts {
 /// The delegation tokens that a change would revoke, with their owners, for the audit log.
 fn revoked_tokens(old_policy: &Policy, change: &PolicyChange) -> Vec<security::ValueChange> {
     if old_policy.tokens().is_empty()
-        || !matches!(change, PolicyChange::DeleteUser { .. } | PolicyChange::RevokeKey { .. })
+        || !matches!(
+            change,
+            PolicyChange::DeleteUser { .. } | PolicyChange::RevokeKey { .. }
+        )
     {
         return Vec::new();
     }
     let mut new_policy = old_policy.clone();
     new_policy.apply(change);
-    let revoked =
-        old_policy.tokens().iter().filter(|(id, _)| !new_policy.tokens().contains_key(*id));
+    let revoked = old_policy
+        .tokens()
+        .iter()
+        .filter(|(id, _)| !new_policy.tokens().contains_key(*id));
     let changes = revoked.map(|(id, token)| security::ValueChange {
         name: format!("token {id}"),
         old: Some(token.owner.to_string()),

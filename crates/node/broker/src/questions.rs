@@ -54,7 +54,11 @@ impl OperatorRequest {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         // These requests always have a JSON form.
-        [OPERATOR_REQUEST_PREFIX, &serde_json::to_vec(self).unwrap_or_default()].concat()
+        [
+            OPERATOR_REQUEST_PREFIX,
+            &serde_json::to_vec(self).unwrap_or_default(),
+        ]
+        .concat()
     }
 }
 
@@ -79,5 +83,7 @@ pub fn is_read_only_request(message: &[u8]) -> bool {
         OperatorRequest::Overview { as_if_asked: true },
     ];
     is_operator_request(message)
-        && read_only_requests.iter().any(|request| message == request.encode())
+        && read_only_requests
+            .iter()
+            .any(|request| message == request.encode())
 }

@@ -38,7 +38,12 @@ impl Broker {
         config: BrokerConfig,
         endpoints: Vec<Endpoint>,
     ) -> BoxFuture<'static, Result<Arc<Broker>, StartError>> {
-        Box::pin(async move { Broker::prepare_start(env, config, endpoints).await?.finish().await })
+        Box::pin(async move {
+            Broker::prepare_start(env, config, endpoints)
+                .await?
+                .finish()
+                .await
+        })
     }
 
     /// Prepares a start, so that the caller can respond to other nodes and operators while [`PreparedStart::finish`] waits.
@@ -86,11 +91,24 @@ impl PreparedStart {
 
     /// The first half of a start: determines the node id, locks the data directory, and opens the metadata quorum. From then on, the node can take part in a recovery of the cluster.
     async fn open_metadata(self) -> Result<OpenedNode, StartError> {
-        let PreparedStart { starting_node, endpoints, clock, bucket } = self;
-        let StartingState { env, config, guard, stage } = &*starting_node.0;
-        let inter_broker_endpoint =
-            endpoints.iter().find(|endpoint| endpoint.name == config.node_listener);
-        let address = inter_broker_endpoint.or(endpoints.first()).map(endpoint_address);
+        let PreparedStart {
+            starting_node,
+            endpoints,
+            clock,
+            bucket,
+        } = self;
+        let StartingState {
+            env,
+            config,
+            guard,
+            stage,
+        } = &*starting_node.0;
+        let inter_broker_endpoint = endpoints
+            .iter()
+            .find(|endpoint| endpoint.name == config.node_listener);
+        let address = inter_broker_endpoint
+            .or(endpoints.first())
+            .map(endpoint_address);
         let mut quorum_config = QuorumConfig {
             address: address.clone(),
             node_listener: config.node_listener.clone(),
@@ -115,16 +133,23 @@ impl PreparedStart {
         let quorum_handle = quorum.clone();
         let join_list = config.cluster_join.clone();
         guard.set_peer_addresses(move || {
-            let peer_addresses =
-                quorum_handle.status().peers.into_iter().filter_map(|peer| peer.address);
+            let peer_addresses = quorum_handle
+                .status()
+                .peers
+                .into_iter()
+                .filter_map(|peer| peer.address);
             peer_addresses.chain(join_list.iter().cloned()).collect()
         });
 
-        let cluster_check =
-            if quorum.is_alone() { Ok(()) } else { guard.check_inter_broker_authentication() };
+        let cluster_check = if quorum.is_alone() {
+            Ok(())
+        } else {
+            guard.check_inter_broker_authentication()
+        };
         // A cluster that was secured must not start without authentication.
-        if let Err(error) =
-            guard.check_authentication_kept(quorum.image().policy()).and(cluster_check)
+        if let Err(error) = guard
+            .check_authentication_kept(quorum.image().policy())
+            .and(cluster_check)
         {
             quorum.shutdown().await;
             return Err(error.into());
@@ -162,7 +187,10 @@ async fn prepare(
         .map_err(StartError::Bucket)?;
 
     let clock = Arc::new(ClusterClock::new(env.clock.clone()));
-    let env = Env { clock: clock.clone(), ..env };
+    let env = Env {
+        clock: clock.clone(),
+        ..env
+    };
     let guard = SecurityGuard::open(&env, &config).await?;
     // A node that will join a cluster must be able to authenticate to the other nodes.
     if !config.cluster_join.is_empty() {
@@ -175,7 +203,12 @@ async fn prepare(
         guard,
         stage: watch::Sender::new(StartStage::Initial),
     };
-    Ok(PreparedStart { starting_node: NodeInStartup(Arc::new(state)), endpoints, clock, bucket })
+    Ok(PreparedStart {
+        starting_node: NodeInStartup(Arc::new(state)),
+        endpoints,
+        clock,
+        bucket,
+    })
 }
 
 /// Returns the settings with the node id: the operator's choice, else that of the data directory, else one from the cluster. A node without metadata looks for its cluster first, if it is meant to be one of several. `quorum_config` is updated to join the cluster that it has found, or to found a new one.
@@ -184,16 +217,18 @@ async fn resolve_node_id(
     address: &str,
     quorum_config: &mut QuorumConfig,
 ) -> Result<BrokerConfig, StartError> {
-    let StartingState { env, config, stage, .. } = &*starting_node.0;
+    let StartingState {
+        env, config, stage, ..
+    } = &*starting_node.0;
     // Claiming the log directories reports what is wrong with this one.
     let Ok(identity) = LogDirClaim::peek_identity(&*env.disk, &config.metadata_log_dir) else {
         return Ok(config.clone());
     };
 
     let mut config = match &identity {
-        Some(identity) if !config.node_id_is_set => {
-            config.clone().with_node_id(identity.node_id, "the data directory")
-        }
+        Some(identity) if !config.node_id_is_set => config
+            .clone()
+            .with_node_id(identity.node_id, "the data directory"),
         _ => config.clone(),
     };
     if !quorum_config.expects_others

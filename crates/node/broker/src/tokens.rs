@@ -47,19 +47,27 @@ impl Accounts {
         renewers: Vec<String>,
         lifetime_ms: Option<i64>,
     ) -> Result<(DelegationToken, Secret), TokenError> {
-        let authorities = self.guard.trusted_ca_keys_of(caller).ok_or(TokenError::NotAllowed)?;
+        let authorities = self
+            .guard
+            .trusted_ca_keys_of(caller)
+            .ok_or(TokenError::NotAllowed)?;
         let random = security::random_text(&self.node.env);
         // The id records the caller's certificate key and CAs, so that revoking them ends the token.
         let id = DelegationToken::new_id(&random, caller.key_id(), &authorities);
         let secret = self.token_secret(caller, &id)?;
-        if !renewers.iter().chain([&owner]).all(|principal| principal.starts_with("User:")) {
+        if !renewers
+            .iter()
+            .chain([&owner])
+            .all(|principal| principal.starts_with("User:"))
+        {
             return Err(TokenError::NotUser);
         }
 
         let config = self.node.config();
         let now_ms = self.node.env.clock.wall_ms();
-        let lifetime_ms =
-            lifetime_ms.unwrap_or(i64::MAX).min(config.security.token_lifetime_ms_max);
+        let lifetime_ms = lifetime_ms
+            .unwrap_or(i64::MAX)
+            .min(config.security.token_lifetime_ms_max);
         let token = DelegationToken {
             id,
             owner,
@@ -71,12 +79,22 @@ impl Accounts {
         };
 
         let policy = self.guard.policy();
-        let expired = policy.tokens().values().filter(|token| token.expires_ms <= now_ms);
-        let removals = expired
-            .map(|token| PolicyChange::SetTokenExpiry { id: token.id.clone(), expires_ms: None });
-        let changes = removals.chain([PolicyChange::AddToken(token.clone())]).collect();
+        let expired = policy
+            .tokens()
+            .values()
+            .filter(|token| token.expires_ms <= now_ms);
+        let removals = expired.map(|token| PolicyChange::SetTokenExpiry {
+            id: token.id.clone(),
+            expires_ms: None,
+        });
+        let changes = removals
+            .chain([PolicyChange::AddToken(token.clone())])
+            .collect();
         // Only the last result, that of the new token, matters.
-        self.change_policy(caller, changes).await?.pop().transpose()?;
+        self.change_policy(caller, changes)
+            .await?
+            .pop()
+            .transpose()?;
         Ok((token, secret))
     }
 
@@ -97,7 +115,11 @@ impl Accounts {
                 .token_secret(&token.id)
                 .is_some_and(|token_secret| token_secret.matches(secret))
         };
-        let token = policy.tokens().values().find(has_secret).ok_or(PolicyError::NotFound)?;
+        let token = policy
+            .tokens()
+            .values()
+            .find(has_secret)
+            .ok_or(PolicyError::NotFound)?;
         if !token.belongs_to(caller.principal()) {
             return Err(TokenError::NotOwner);
         }
@@ -106,8 +128,14 @@ impl Accounts {
         }
 
         let expires_ms = period_ms.map(|ms| now_ms.saturating_add(ms).min(token.expires_ms_max));
-        let change = PolicyChange::SetTokenExpiry { id: token.id.clone(), expires_ms };
-        self.change_policy(caller, vec![change]).await?.pop().transpose()?;
+        let change = PolicyChange::SetTokenExpiry {
+            id: token.id.clone(),
+            expires_ms,
+        };
+        self.change_policy(caller, vec![change])
+            .await?
+            .pop()
+            .transpose()?;
         Ok(expires_ms.unwrap_or(now_ms))
     }
 
@@ -126,7 +154,11 @@ impl Accounts {
             .filter(|token| now_ms < token.expires_ms && self.guard.trusts_token(token));
         let visible_tokens = valid_tokens.filter_map(|token| {
             let belongs_to_caller = token.belongs_to(caller.principal());
-            let secret = if belongs_to_caller { self.guard.token_secret(&token.id) } else { None };
+            let secret = if belongs_to_caller {
+                self.guard.token_secret(&token.id)
+            } else {
+                None
+            };
             let is_visible = secret.is_some()
                 || is_permitted(Action::Describe, ResourceKind::DelegationToken, &token.id)
                 || is_permitted(Action::DescribeTokens, ResourceKind::User, &token.owner);
@@ -160,11 +192,17 @@ impl Accounts {
         }
 
         // A revocation that will be rejected ends no token. The key's own tokens stay for now, so that a retry learns the principal too.
-        let revocation = PolicyChange::RevokeKey { id: key_id.clone(), subject };
+        let revocation = PolicyChange::RevokeKey {
+            id: key_id.clone(),
+            subject,
+        };
         if policy.check(&revocation).is_ok() {
-            self.remove_tokens(caller, Some(principals.as_slice()), Some(key_id.as_str())).await?;
+            self.remove_tokens(caller, Some(principals.as_slice()), Some(key_id.as_str()))
+                .await?;
             // A node that uses this key has to replace it first, or the others would reject it.
-            self.node.broadcast_to_live_nodes(&crate::node_keys::ReplaceKey(key_id.clone())).await;
+            self.node
+                .broadcast_to_live_nodes(&crate::node_keys::ReplaceKey(key_id.clone()))
+                .await;
         }
 
         if let Some(Err(error)) = self.change_policy(caller, vec![revocation]).await?.pop() {
@@ -182,7 +220,8 @@ impl Accounts {
         caller: &Caller,
         principals: Option<Vec<String>>,
     ) -> Result<usize, QuorumUnavailable> {
-        self.remove_tokens(caller, principals.as_deref(), None).await
+        self.remove_tokens(caller, principals.as_deref(), None)
+            .await
     }
 
     /// Ends the delegation tokens that belong to one of `principals`, or all for `None`. Keeps those that were requested with the certificate key `spared_key`. Returns how many have ended.
@@ -198,11 +237,15 @@ impl Accounts {
             let is_spared = spared_key.is_some() && token.key_id() == spared_key;
             if !is_spared
                 && principals.is_none_or(|principals_to_revoke| {
-                    principals_to_revoke.iter().any(|principal| token.belongs_to(principal))
+                    principals_to_revoke
+                        .iter()
+                        .any(|principal| token.belongs_to(principal))
                 })
             {
-                removals
-                    .push(PolicyChange::SetTokenExpiry { id: token.id.clone(), expires_ms: None });
+                removals.push(PolicyChange::SetTokenExpiry {
+                    id: token.id.clone(),
+                    expires_ms: None,
+                });
             }
         }
 

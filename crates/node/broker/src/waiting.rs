@@ -101,7 +101,10 @@ impl NodeInStartup {
         loop {
             env::clock::sleep(WAIT_LOG_INTERVAL).await;
             let problems = self.health().problems;
-            for problem in problems.iter().filter(|problem| !logged_problems.contains(*problem)) {
+            for problem in problems
+                .iter()
+                .filter(|problem| !logged_problems.contains(*problem))
+            {
                 tracing::warn!("{problem}");
             }
             logged_problems = problems;
@@ -112,7 +115,9 @@ impl NodeInStartup {
 /// The defaults for topics from this node's start settings, which it uses for its decisions as the controller.
 pub(crate) fn to_controller_defaults(config: &BrokerConfig, node: NodeId) -> ControllerDefaults {
     let topic_defaults = &config.topic_defaults;
-    let min_in_sync = topic_defaults.min_insync_replicas.and_then(|min| usize::try_from(min).ok());
+    let min_in_sync = topic_defaults
+        .min_insync_replicas
+        .and_then(|min| usize::try_from(min).ok());
     ControllerDefaults {
         node,
         min_in_sync,

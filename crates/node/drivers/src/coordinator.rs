@@ -206,7 +206,10 @@ impl<M: Machine> Coordinator<M> {
             let mut state = shard.state.lock();
             // Checked under the lock, because the machine cannot take back what the log rejects.
             if let Some((producer, epoch)) = M::transaction_of(&request)
-                && shard.partition.check_transaction(producer, epoch, verification).is_err()
+                && shard
+                    .partition
+                    .check_transaction(producer, epoch, verification)
+                    .is_err()
             {
                 return M::reject_request(&request, ShardError::NotAvailable);
             }
@@ -215,8 +218,11 @@ impl<M: Machine> Coordinator<M> {
             state.next_token += 1;
             let has_resigned = state.has_resigned;
             let Some(machine) = state.machine.as_mut() else {
-                let error =
-                    if has_resigned { ShardError::NotCoordinator } else { ShardError::Loading };
+                let error = if has_resigned {
+                    ShardError::NotCoordinator
+                } else {
+                    ShardError::Loading
+                };
                 return M::reject_request(&request, error);
             };
 
@@ -261,7 +267,9 @@ impl<M: Machine> Coordinator<M> {
     /// Whether the node has all metadata that it has heard of, and still leads the shard's partition according to it.
     #[must_use]
     pub fn is_confirmed_leader(&self, shard: &Shard<M>) -> bool {
-        self.quorum.current_image().is_some_and(|image| !shard.is_superseded_in(&image))
+        self.quorum
+            .current_image()
+            .is_some_and(|image| !shard.is_superseded_in(&image))
     }
 
     /// Waits until all records of the shard's partition below `offset` are acknowledged by its replicas. Fails after the commit timeout, or if this broker may no longer be the coordinator.
@@ -321,7 +329,11 @@ impl<M: Machine> Coordinator<M> {
     ) -> RequestState<M::Reply> {
         // Replies and tasks have to wait until the high watermark reaches this offset.
         let required_offset = if step.records.is_empty() {
-            if step.awaits_earlier_appends { state.end_offset } else { Offset::ZERO }
+            if step.awaits_earlier_appends {
+                state.end_offset
+            } else {
+                Offset::ZERO
+            }
         } else {
             match self.append_records(shard, &step.records, step.transaction, verification) {
                 Ok(end) => {
@@ -347,11 +359,19 @@ impl<M: Machine> Coordinator<M> {
             let epoch = shard.epoch;
             let shard = shard.partition.id().index;
             // Fails if the broker is stopping.
-            let _ = self.tasks.send(DueTask { shard, epoch, after_offset: required_offset, task });
+            let _ = self.tasks.send(DueTask {
+                shard,
+                epoch,
+                after_offset: required_offset,
+                task,
+            });
         }
 
         let request_reply = request_token.and_then(|request_token| {
-            let index = step.replies.iter().position(|(token, _)| *token == request_token)?;
+            let index = step
+                .replies
+                .iter()
+                .position(|(token, _)| *token == request_token)?;
             let (_, reply) = step.replies.swap_remove(index);
             Some(reply)
         });
@@ -394,8 +414,11 @@ impl<M: Machine> Coordinator<M> {
         };
 
         let mut end = Offset::ZERO;
-        let large_record =
-            if M::HAS_LARGE_RECORDS { LargeRecord::BeginsBatch } else { LargeRecord::JoinsBatch };
+        let large_record = if M::HAS_LARGE_RECORDS {
+            LargeRecord::BeginsBatch
+        } else {
+            LargeRecord::JoinsBatch
+        };
         // Every prefix of the records can be replayed, so a large change may take several batches.
         for records in batches::split_into_batches(records, large_record, M::must_share_batch) {
             let mut batch = BatchBuilder::new(Codec::None);
@@ -409,7 +432,9 @@ impl<M: Machine> Coordinator<M> {
             }
 
             let batch = batch.build().map_err(|error| error.to_string())?;
-            let appended = shard.partition.append(&batch, origin, shard.partition.min_in_sync());
+            let appended = shard
+                .partition
+                .append(&batch, origin, shard.partition.min_in_sync());
             end = appended.map_err(|error| error.to_string())?.end_offset;
         }
         Ok(end)
@@ -424,7 +449,8 @@ impl<M: Machine> Coordinator<M> {
         state.needs_reload = true;
         self.timer_wakeup.notify_one();
         if let Some(mut machine) = state.machine.take() {
-            step.replies.extend(machine.shut_down(ShardError::NotAvailable));
+            step.replies
+                .extend(machine.shut_down(ShardError::NotAvailable));
         }
     }
 
@@ -434,7 +460,10 @@ impl<M: Machine> Coordinator<M> {
             self.reload_failed_shards();
             let deadline = {
                 let shards = self.shards.read();
-                shards.values().filter_map(|shard| shard.state.lock().deadline).min()
+                shards
+                    .values()
+                    .filter_map(|shard| shard.state.lock().deadline)
+                    .min()
             };
             let now = self.env.clock.monotonic();
 
@@ -479,7 +508,10 @@ impl<M: Machine> Coordinator<M> {
     }
 
     fn read_clocks(&self) -> (Duration, Timestamp) {
-        (self.env.clock.monotonic(), Timestamp(self.env.clock.wall_ms()))
+        (
+            self.env.clock.monotonic(),
+            Timestamp(self.env.clock.wall_ms()),
+        )
     }
 }
 
@@ -521,7 +553,9 @@ impl<M: Machine> Shard<M> {
     /// Whether the metadata shows that the shard's partition is deleted, or has a later leader epoch. The local replica may not have its new role yet.
     fn is_superseded_in(&self, image: &Image) -> bool {
         let id = self.partition.id();
-        let partition = image.topic_by_id(id.topic_id).and_then(|topic| topic.partition(id.index));
+        let partition = image
+            .topic_by_id(id.topic_id)
+            .and_then(|topic| topic.partition(id.index));
         partition.is_none_or(|partition| partition.leader_epoch > self.epoch)
     }
 }

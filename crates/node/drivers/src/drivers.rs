@@ -65,7 +65,11 @@ impl<M: Machine> AnyCoordinator for Coordinator<M> {
     }
 
     fn report_claims(&self, report: &mut ClaimsReport) {
-        for shard in self.shards().iter().filter(|shard| self.is_confirmed_leader(shard)) {
+        for shard in self
+            .shards()
+            .iter()
+            .filter(|shard| self.is_confirmed_leader(shard))
+        {
             shard.report_claims(report);
         }
     }
@@ -87,15 +91,22 @@ impl Drivers {
         let transactions = Arc::new(Transactions::new(replicas.clone(), groups.clone()));
         let drops = Arc::new(DropCounters::default());
         let delays = Arc::new(Delays::new(replicas.clone(), drops.clone()));
-        let queues = Arc::new(Queues::new(replicas.clone(), groups.clone(), delays.clone()));
+        let queues = Arc::new(Queues::new(
+            replicas.clone(),
+            groups.clone(),
+            delays.clone(),
+        ));
         let leases = Arc::new(Leases::new(queues.clone()));
         let coordinators = RwLock::<Vec<Arc<dyn AnyCoordinator>>>::new(vec![
             groups.coordinator.clone(),
             transactions.coordinator.clone(),
             queues.coordinator.clone(),
         ]);
-        let claim_collector =
-            Arc::new(ClaimCollector::new(replicas.clone(), delays.clone(), queues.clone()));
+        let claim_collector = Arc::new(ClaimCollector::new(
+            replicas.clone(),
+            delays.clone(),
+            queues.clone(),
+        ));
         Drivers {
             replicas,
             groups,
@@ -124,14 +135,23 @@ impl Drivers {
     /// Calls `read` with each loaded state machine of type `M`, unless another node has taken over its partition.
     pub fn for_each_machine<M: Machine>(&self, mut read: impl FnMut(&M)) {
         let shards_of_type = |coordinator: &Arc<dyn AnyCoordinator>| {
-            (&**coordinator as &dyn Any).downcast_ref().map(Coordinator::<M>::leader_shards)
+            (&**coordinator as &dyn Any)
+                .downcast_ref()
+                .map(Coordinator::<M>::leader_shards)
         };
         let shards = self.coordinators.read().iter().find_map(shards_of_type);
-        shards.iter().flatten().for_each(|shard| shard.with_machine(&mut read));
+        shards
+            .iter()
+            .flatten()
+            .for_each(|shard| shard.with_machine(&mut read));
     }
 
     fn coordinator_of(&self, topic: &Topic) -> Option<Arc<dyn AnyCoordinator>> {
-        self.coordinators.read().iter().find(|coordinator| coordinator.runs_on(topic)).cloned()
+        self.coordinators
+            .read()
+            .iter()
+            .find(|coordinator| coordinator.runs_on(topic))
+            .cloned()
     }
 
     /// Adds to `report` the offsets that readers have not finished (their claims), from all coordinators of this node.
@@ -139,7 +159,9 @@ impl Drivers {
         // A node without contact to the quorum may have lost its shards without hearing of it.
         if !self.replicas.node.is_cut_off_from_quorum() {
             let coordinators = self.coordinators.read().clone();
-            coordinators.iter().for_each(|coordinator| coordinator.report_claims(report));
+            coordinators
+                .iter()
+                .for_each(|coordinator| coordinator.report_claims(report));
         }
     }
 
@@ -178,7 +200,8 @@ impl Observer for Drivers {
         if let Some(coordinator) = self.coordinator_of(topic) {
             coordinator.resign();
         } else {
-            self.groups.forget_topic(&topic.name, topic.id.0.into_bytes());
+            self.groups
+                .forget_topic(&topic.name, topic.id.0.into_bytes());
             self.queues.record_deleted_topic(topic);
             self.delays.report_deleted_topic(topic);
             self.drops.forget_topic(topic.id);
@@ -197,7 +220,10 @@ impl Observer for Drivers {
     }
 
     fn retry_loads(&self) {
-        self.coordinators.read().iter().for_each(|coordinator| coordinator.retry_loads());
+        self.coordinators
+            .read()
+            .iter()
+            .for_each(|coordinator| coordinator.retry_loads());
     }
 }
 

@@ -39,8 +39,14 @@ pub(crate) enum DropReason {
 }
 
 /// The labels of the reasons, in their order.
-const REASON_LABELS: [&str; 6] =
-    ["retention", "delete_records", "compaction", "topic_deleted", "recovery", "delivery_limit"];
+const REASON_LABELS: [&str; 6] = [
+    "retention",
+    "delete_records",
+    "compaction",
+    "topic_deleted",
+    "recovery",
+    "delivery_limit",
+];
 
 /// Counts the messages that this node has dropped before their consumers had them, and tracks the deletions that cause such drops.
 #[derive(Debug, Default)]
@@ -78,7 +84,10 @@ impl DropCounters {
         };
         reasons.iter().map(move |&reason| {
             let total = &self.totals[consumer_kind as usize][reason as usize];
-            (REASON_LABELS[reason as usize], total.load(Ordering::Relaxed))
+            (
+                REASON_LABELS[reason as usize],
+                total.load(Ordering::Relaxed),
+            )
         })
     }
 
@@ -104,7 +113,11 @@ impl DropCounters {
 
         let reason = REASON_LABELS[reason as usize];
         let detail = format!("partition {partition}, before its readers had them");
-        let details = DropDetails { topic: Some(topic), partition_offset: None, detail: &detail };
+        let details = DropDetails {
+            topic: Some(topic),
+            partition_offset: None,
+            detail: &detail,
+        };
         // The first argument is the protocol, which is not known here.
         activity::drops::record("", reason, message_count.unsigned_abs(), details);
 
@@ -122,7 +135,9 @@ impl DropCounters {
 
     /// Records that a client has deleted the records below `start` with DeleteRecords.
     pub(crate) fn record_delete_request(&self, partition: &Arc<Partition>, start: Offset) {
-        self.requested_log_starts.lock().insert(partition_key(partition), start);
+        self.requested_log_starts
+            .lock()
+            .insert(partition_key(partition), start);
         self.record_trim(Some(partition.clone()));
     }
 
@@ -153,11 +168,15 @@ impl DropCounters {
     /// Waits for partitions whose log start has moved, and takes them. Only one task may call this.
     pub(crate) async fn take_trimmed_partitions(&self) -> Vec<Arc<Partition>> {
         self.has_trimmed_partitions.notified().await;
-        std::mem::take(&mut *self.trimmed_partitions.lock()).into_values().collect()
+        std::mem::take(&mut *self.trimmed_partitions.lock())
+            .into_values()
+            .collect()
     }
 
     pub(crate) fn forget_topic(&self, topic: TopicId) {
-        self.requested_log_starts.lock().retain(|(id, _), _| *id != topic);
+        self.requested_log_starts
+            .lock()
+            .retain(|(id, _), _| *id != topic);
     }
 }
 
@@ -170,7 +189,10 @@ mod tests {
     use super::*;
 
     fn counted(drops: &DropCounters, reader: ConsumerKind) -> Vec<(&'static str, u64)> {
-        drops.totals(reader).filter(|(_, total)| *total > 0).collect()
+        drops
+            .totals(reader)
+            .filter(|(_, total)| *total > 0)
+            .collect()
     }
 
     #[test]
@@ -187,7 +209,10 @@ mod tests {
 
         for (reason, label) in reasons {
             drops.add(ConsumerKind::Group, reason, 2);
-            assert_eq!(counted(&drops, ConsumerKind::Group).last(), Some(&(label, 2)));
+            assert_eq!(
+                counted(&drops, ConsumerKind::Group).last(),
+                Some(&(label, 2))
+            );
         }
         assert_eq!(counted(&drops, ConsumerKind::Queue), []);
     }

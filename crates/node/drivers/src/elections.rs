@@ -7,20 +7,30 @@ use replicas::{Replicas, TopicRef};
 
 /// The epoch that began with the last unclean election of a partition; zero if it had none.
 pub(crate) fn unclean_election_epoch(image: &Image, topic: TopicId, partition: i32) -> LeaderEpoch {
-    let metadata = image.topic_by_id(topic).and_then(|topic| topic.partition(partition));
-    metadata.map_or(LeaderEpoch::ZERO, |partition| partition.election_state.unclean_epoch())
+    let metadata = image
+        .topic_by_id(topic)
+        .and_then(|topic| topic.partition(partition));
+    metadata.map_or(LeaderEpoch::ZERO, |partition| {
+        partition.election_state.unclean_epoch()
+    })
 }
 
 /// The last epoch in which a partition may have lost the end of its log; zero if there was none.
 pub(crate) fn last_truncation_epoch(image: &Image, topic: TopicId, partition: i32) -> LeaderEpoch {
-    let metadata = image.topic_by_id(topic).and_then(|topic| topic.partition(partition));
-    metadata.map_or(LeaderEpoch::ZERO, |partition| partition.election_state.last_loss_epoch())
+    let metadata = image
+        .topic_by_id(topic)
+        .and_then(|topic| topic.partition(partition));
+    metadata.map_or(LeaderEpoch::ZERO, |partition| {
+        partition.election_state.last_loss_epoch()
+    })
 }
 
 /// The epoch of the last unclean election of the partition that stores the queues of a group; zero if it had none.
 pub(crate) fn share_state_election_epoch(image: &Image, group: &str) -> LeaderEpoch {
     let state_partition = coordinator_partition(image, SHARE_STATE_TOPIC, group);
-    state_partition.map_or(LeaderEpoch::ZERO, |partition| partition.election_state.unclean_epoch())
+    state_partition.map_or(LeaderEpoch::ZERO, |partition| {
+        partition.election_state.unclean_epoch()
+    })
 }
 
 /// The metadata of the partition of an internal topic that holds a group's state. `None` if the topic does not exist yet.

@@ -22,8 +22,16 @@ impl Drivers {
         &self,
         heartbeat: Box<Heartbeat>,
     ) -> Result<HeartbeatReply, DetailedGroupError> {
-        heartbeat.streams.topology.as_ref().map_or(Ok(()), check_topic_names)?;
-        let mut reply = match self.groups.request(GroupRequest::ManagedHeartbeat(heartbeat)).await {
+        heartbeat
+            .streams
+            .topology
+            .as_ref()
+            .map_or(Ok(()), check_topic_names)?;
+        let mut reply = match self
+            .groups
+            .request(GroupRequest::ManagedHeartbeat(heartbeat))
+            .await
+        {
             GroupReply::ManagedHeartbeat(outcome) => outcome?,
             other => unreachable!("a heartbeat was answered with {other:?}"),
         };
@@ -53,14 +61,21 @@ impl Drivers {
             ..CreateTopic::default()
         });
 
-        let creation = self.replicas.create_topics(topics.collect(), &replicas::SubmitMode::Apply);
+        let creation = self
+            .replicas
+            .create_topics(topics.collect(), &replicas::SubmitMode::Apply);
         let outcomes = env::clock::timeout(TOPIC_CREATION_INTERVAL, creation).await?;
-        missing.iter().zip(outcomes).find_map(|(topic, outcome)| match outcome {
-            Ok(_) | Err(TopicError::Rejected(ControllerError::TopicExists { .. })) => None,
-            Err(error) => {
-                Some(format!("cannot create topic {}: {:.1000}", topic.name, error.to_string()))
-            }
-        })
+        missing
+            .iter()
+            .zip(outcomes)
+            .find_map(|(topic, outcome)| match outcome {
+                Ok(_) | Err(TopicError::Rejected(ControllerError::TopicExists { .. })) => None,
+                Err(error) => Some(format!(
+                    "cannot create topic {}: {:.1000}",
+                    topic.name,
+                    error.to_string()
+                )),
+            })
     }
 
     /// Deletes a group without members, with its offsets, its share partitions, its RocketMQ retry topic and its settings.
@@ -69,7 +84,9 @@ impl Drivers {
     #[env::boxed]
     pub async fn delete_group(&self, group_id: String) -> Result<(), GroupError> {
         self.queues.delete_all_queues(&group_id).await?;
-        let request = GroupRequest::Delete { group_id: group_id.clone() };
+        let request = GroupRequest::Delete {
+            group_id: group_id.clone(),
+        };
         let outcome = match self.groups.request(request).await {
             GroupReply::Delete(outcome) => outcome,
             other => unreachable!("a deletion was answered with {other:?}"),
@@ -89,8 +106,9 @@ impl Drivers {
             Operation::AlterConfigs { alterations }
         });
         // The retry topic is a part of the group, so `delete.topic.enable` does not protect it.
-        let delete_retry_topic =
-            retry_topic.map(|topic| Operation::DeleteTopics { ids: vec![topic.id] });
+        let delete_retry_topic = retry_topic.map(|topic| Operation::DeleteTopics {
+            ids: vec![topic.id],
+        });
         for operation in clear_settings.into_iter().chain(delete_retry_topic) {
             let submitted = self.replicas.node.submit(operation).await;
             submitted.map_err(|_| GroupError::CoordinatorNotAvailable)?;
@@ -101,7 +119,10 @@ impl Drivers {
 
 /// Rejects a streams topology that names an invalid or a reserved topic.
 fn check_topic_names(topology: &Topology) -> Result<(), DetailedGroupError> {
-    match topology.topic_names().find(|name| is_internal(name) || check_topic_name(name).is_err()) {
+    match topology
+        .topic_names()
+        .find(|name| is_internal(name) || check_topic_name(name).is_err())
+    {
         Some(name) => {
             let message = format!("the topic name `{name:.300}` is not valid, or is reserved");
             Err(GroupError::StreamsInvalidTopology.with_message(message))

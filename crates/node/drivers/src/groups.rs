@@ -39,15 +39,21 @@ impl Groups {
         let broker_config = node.config();
         let config = group_config(&broker_config);
         let commit_timeout = Duration::from_millis(broker_config.offsets_commit_timeout_ms);
-        let cluster =
-            GroupCluster::new(node.quorum.clone(), &broker_config, node.group_settings.clone());
+        let cluster = GroupCluster::new(
+            node.quorum.clone(),
+            &broker_config,
+            node.group_settings.clone(),
+        );
 
         // The machine has no tasks.
         let (tasks, _) = mpsc::unbounded_channel();
         let quorum = cluster.quorum.clone();
         let config = (config, Arc::new(cluster));
         let coordinator = Arc::new(Coordinator::new(env, config, commit_timeout, quorum, tasks));
-        Groups { coordinator, replicas }
+        Groups {
+            coordinator,
+            replicas,
+        }
     }
 
     /// Passes a request to the group's coordinator on this broker, and returns the reply once its records are committed. Fetched offsets are first corrected if their partition has lost records in an unclean election.
@@ -75,7 +81,10 @@ impl Groups {
         request: GroupRequest,
         verification: Option<VerificationGuard>,
     ) -> GroupReply {
-        match request.group_id().and_then(|group| self.coordinator.shard_of(group)) {
+        match request
+            .group_id()
+            .and_then(|group| self.coordinator.shard_of(group))
+        {
             Some(shard) => self.coordinator.submit(&shard, request, verification).await,
             None => request.error_reply(GroupError::NotCoordinator),
         }
@@ -89,7 +98,10 @@ impl Groups {
         change: ShareChange,
     ) -> Result<ShareTopics, GroupError> {
         match self
-            .request(GroupRequest::ShareTopics { group_id: group_id.to_owned(), change })
+            .request(GroupRequest::ShareTopics {
+                group_id: group_id.to_owned(),
+                change,
+            })
             .await
         {
             GroupReply::ShareTopics(outcome) => outcome,
@@ -111,12 +123,14 @@ impl Groups {
         timeout: Option<Duration>,
     ) -> (Vec<ListedGroup>, Option<GroupError>) {
         let list_shard = |shard: Arc<_>| async move {
-            let listing = self.coordinator.submit(&shard, GroupRequest::List(filter.clone()), None);
+            let listing = self
+                .coordinator
+                .submit(&shard, GroupRequest::List(filter.clone()), None);
             let timeout_reply = GroupReply::List(Err(GroupError::CoordinatorNotAvailable));
             match timeout {
-                Some(timeout) => {
-                    env::clock::timeout(timeout, listing).await.unwrap_or(timeout_reply)
-                }
+                Some(timeout) => env::clock::timeout(timeout, listing)
+                    .await
+                    .unwrap_or(timeout_reply),
                 None => listing.await,
             }
         };
@@ -151,7 +165,8 @@ impl Groups {
         partition: i32,
         marker: &TransactionMarker,
     ) -> Option<Result<AppendedBatches, PartitionAppendError>> {
-        self.coordinator.write_marker(&*self.coordinator.shard(partition)?, marker)
+        self.coordinator
+            .write_marker(&*self.coordinator.shard(partition)?, marker)
     }
 
     /// Deletes the offsets of a deleted topic in all groups.
@@ -174,7 +189,9 @@ impl Machine for GroupShard {
     /// Reports, for each requested partition, the offsets that consumer groups have not read (their claim): all from the committed offset on.
     fn report_claims(&self, report: &mut crate::claims::ClaimsReport) {
         for (topic, index) in report.requested_partitions() {
-            let Some(safety) = topic.partition(index).map(|partition| &partition.election_state)
+            let Some(safety) = topic
+                .partition(index)
+                .map(|partition| &partition.election_state)
             else {
                 continue;
             };
@@ -257,8 +274,19 @@ impl Machine for GroupShard {
 
 impl From<Effects> for Step<GroupShard> {
     fn from(effects: Effects) -> Step<GroupShard> {
-        let Effects { records, transaction, replies, awaits_earlier_appends } = effects;
-        Step { records, transaction, replies, awaits_earlier_appends, tasks: Vec::new() }
+        let Effects {
+            records,
+            transaction,
+            replies,
+            awaits_earlier_appends,
+        } = effects;
+        Step {
+            records,
+            transaction,
+            replies,
+            awaits_earlier_appends,
+            tasks: Vec::new(),
+        }
     }
 }
 

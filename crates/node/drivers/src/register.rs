@@ -164,7 +164,9 @@ impl ClaimCollector {
         }
         if policy.amqp_queue_id.is_some() && expired_end.min(limit) > log.log_start() {
             // Retention is about to delete, so the AMQP queue has to count what it loses.
-            self.delays.drops.record_trim(self.leader_partition(partition_key(partition)));
+            self.delays
+                .drops
+                .record_trim(self.leader_partition(partition_key(partition)));
         }
         Ok(limit)
     }
@@ -173,7 +175,9 @@ impl ClaimCollector {
     ///
     /// Returns `None` unless all group and share coordinators have responded.
     pub async fn first_needed_by_others(&self, topic: &TopicImage) -> Option<Vec<(i32, Offset)>> {
-        let partitions = (0..).zip(&topic.partitions).map(|(index, _)| (topic.id, index));
+        let partitions = (0..)
+            .zip(&topic.partitions)
+            .map(|(index, _)| (topic.id, index));
         let (claims, reported_shards) = self.collect_claims(partitions.collect()).await;
         // No AMQP queue counts, and the claims of all others count in full.
         let bounds = ClaimBounds {
@@ -183,7 +187,10 @@ impl ClaimCollector {
             retained_scan_from: Offset::ZERO,
         };
         let first_needed = claims.into_iter().filter_map(|((_, index), claims)| {
-            Some((index, needs::needed_offsets(&claims, &bounds).first()?.start))
+            Some((
+                index,
+                needs::needed_offsets(&claims, &bounds).first()?.start,
+            ))
         });
         let is_complete = [OFFSETS_TOPIC, SHARE_STATE_TOPIC]
             .iter()
@@ -195,7 +202,9 @@ impl ClaimCollector {
     fn has_all_shards(&self, shards: &ReportedShards, topic: &str) -> bool {
         let image = self.replicas.node.image();
         let count = image.topic(topic).map_or(0, |topic| topic.partitions.len());
-        (0..).take(count).all(|index| shards.contains(&(topic.to_owned(), index)))
+        (0..)
+            .take(count)
+            .all(|index| shards.contains(&(topic.to_owned(), index)))
     }
 
     pub(crate) fn forget_topic(&self, topic: TopicId) {
@@ -214,10 +223,13 @@ impl ClaimCollector {
             }
 
             let due = Vec::from_iter(
-                self.scheduled_reviews.lock().extract_if(.., |_, deadline| deadline.has_passed()),
+                self.scheduled_reviews
+                    .lock()
+                    .extract_if(.., |_, deadline| deadline.has_passed()),
             );
-            let candidates =
-                due.into_iter().filter_map(|(partition, _)| self.prepare_review(partition));
+            let candidates = due
+                .into_iter()
+                .filter_map(|(partition, _)| self.prepare_review(partition));
             let started = Deadline::after(Duration::ZERO);
             self.review_partitions(candidates.collect()).await;
             // A review reads the progress of all readers. So the pause grows with its duration, which limits its share of the time.
@@ -227,10 +239,14 @@ impl ClaimCollector {
 
     /// Reviews some partitions: asks all nodes which offsets their readers still need (their claims), and deletes the rest. Schedules another review for a partition whose records are held back, or if a coordinator that matters to it has not responded.
     async fn review_partitions(self: &Arc<ClaimCollector>, candidates: Vec<ReviewedPartition>) {
-        let with_claims = candidates.iter().filter(|candidate| candidate.policy.honors_claims());
+        let with_claims = candidates
+            .iter()
+            .filter(|candidate| candidate.policy.honors_claims());
         let (mut claims, reported_shards) = self
             .collect_claims(
-                with_claims.map(|candidate| partition_key(&candidate.partition)).collect(),
+                with_claims
+                    .map(|candidate| partition_key(&candidate.partition))
+                    .collect(),
             )
             .await;
         let has_all_groups = self.has_all_shards(&reported_shards, OFFSETS_TOPIC);
@@ -244,7 +260,9 @@ impl ClaimCollector {
                 || ((has_all_groups || !policy.is_queue_storage)
                     && (has_all_queues || policy.has_explicit_retention)
                     && (has_all_sessions || !policy.honors_mqtt_claims()));
-            let claims = claims.remove(&partition_key(&candidate.partition)).unwrap_or_default();
+            let claims = claims
+                .remove(&partition_key(&candidate.partition))
+                .unwrap_or_default();
             async move {
                 let partition = partition_key(&candidate.partition);
                 let retry_delay = if is_complete {
@@ -268,14 +286,22 @@ impl ClaimCollector {
         let node = &self.replicas.node;
         let image = node.image();
         // Without partitions, no node has to be asked.
-        let nodes = image.brokers().filter(|broker| !broker.fenced && !partitions.is_empty());
+        let nodes = image
+            .brokers()
+            .filter(|broker| !broker.fenced && !partitions.is_empty());
         let nodes = Vec::from_iter(nodes.map(|broker| broker.id));
         let config = node.config();
-        let mqtt_topics =
-            config.mqtt.mapping_rules().filter_map(|mapping| Some(image.topic(&mapping.topic)?.id));
-        let request = FindClaims { partitions, mqtt_topics: mqtt_topics.collect() };
-        let calls =
-            nodes.into_iter().map(|other| node.link().call(other, &request, CLAIMS_TIMEOUT));
+        let mqtt_topics = config
+            .mqtt
+            .mapping_rules()
+            .filter_map(|mapping| Some(image.topic(&mapping.topic)?.id));
+        let request = FindClaims {
+            partitions,
+            mqtt_topics: mqtt_topics.collect(),
+        };
+        let calls = nodes
+            .into_iter()
+            .map(|other| node.link().call(other, &request, CLAIMS_TIMEOUT));
 
         let mut claims = BTreeMap::<PartitionKey, Claims>::new();
         let mut shards = BTreeSet::new();
@@ -283,7 +309,11 @@ impl ClaimCollector {
             shards.extend(response.shards);
             for (partition, claimant, ranges) in response.claims {
                 let ranges = ranges.into_iter().filter(|(start, end)| start < end);
-                let claimed = claims.entry(partition).or_default().entry(claimant).or_default();
+                let claimed = claims
+                    .entry(partition)
+                    .or_default()
+                    .entry(claimant)
+                    .or_default();
                 claimed.extend(ranges.map(|(start, end)| Offset(start)..Offset(end)));
             }
         }
@@ -307,9 +337,16 @@ impl ClaimCollector {
         }
 
         let collector = self.clone();
-        let trimming =
-            self.replicas.cold_reads.run(move || collector.trim_log_start(&candidate, claims));
-        let Ok(Ok(TrimOutcome { needed, gaps_end, is_held_back })) = trimming.await else {
+        let trimming = self
+            .replicas
+            .cold_reads
+            .run(move || collector.trim_log_start(&candidate, claims));
+        let Ok(Ok(TrimOutcome {
+            needed,
+            gaps_end,
+            is_held_back,
+        })) = trimming.await
+        else {
             return Some(if previous_review.is_some() {
                 LONG_RETRY_DELAY
             } else {
@@ -320,10 +357,9 @@ impl ClaimCollector {
         let mut is_done = !is_held_back;
         if let Some(gaps_end) = gaps_end {
             // Records that consumers are working on are no reason to rewrite a segment. So free only the gaps that the previous review has seen too.
-            let limit = gaps_end.min(
-                previous_review
-                    .map_or(Offset::ZERO, |previous_review| previous_review.needed_tail_start),
-            );
+            let limit = gaps_end.min(previous_review.map_or(Offset::ZERO, |previous_review| {
+                previous_review.needed_tail_start
+            }));
             let is_allowed = self.replicas.node.may_apply_retention(&partition);
             is_done &= is_allowed
                 && self
@@ -357,9 +393,15 @@ impl ClaimCollector {
         candidate: &ReviewedPartition,
         mut claims: Claims,
     ) -> Result<TrimOutcome, OffsetError> {
-        let ReviewedPartition { partition, policy, high_watermark } = candidate;
+        let ReviewedPartition {
+            partition,
+            policy,
+            high_watermark,
+        } = candidate;
         let log = partition.log()?;
-        let queue = self.amqp_queue_of(partition).filter(|_| !policy.has_explicit_retention);
+        let queue = self
+            .amqp_queue_of(partition)
+            .filter(|_| !policy.has_explicit_retention);
         let bounds = self.claim_bounds(candidate, queue.as_deref(), &log)?;
 
         // An open queue is ahead of its stored progress, which cannot be written on a full disk.
@@ -402,12 +444,15 @@ impl ClaimCollector {
             needed_tail_start: tail_start,
             retry_delay,
         };
-        self.last_reviews.lock().insert(partition_key(partition), review);
+        self.last_reviews
+            .lock()
+            .insert(partition_key(partition), review);
 
         if policy.is_queue_storage {
             delete_records(&self.replicas.node, partition, Some(start), |_| Ok(()))?;
         } else if start > log.log_start() {
-            self.replicas.apply_retention(partition, &log, || Ok(start))?;
+            self.replicas
+                .apply_retention(partition, &log, || Ok(start))?;
         }
         // Consumers read the uploaded part of the log from the disk while that has it, so it has to stay complete there.
         if let Some(remote) = partition.remote_log().filter(|remote| remote.end > 0) {
@@ -417,7 +462,11 @@ impl ClaimCollector {
         let sealed = log.log_start()..tail_start.min(log.active_base_offset());
         let has_gaps =
             start < tail_start && !sealed.is_empty() && needed.gaps(&sealed).next().is_some();
-        Ok(TrimOutcome { needed, gaps_end: has_gaps.then_some(sealed.end), is_held_back })
+        Ok(TrimOutcome {
+            needed,
+            gaps_end: has_gaps.then_some(sealed.end),
+            is_held_back,
+        })
     }
 
     /// Computes the offset from which the unfinished records (claims) of each kind of reader are protected from deletion. `Offset::MAX` protects nothing. `queue` is the partition's AMQP queue.
@@ -429,18 +478,29 @@ impl ClaimCollector {
         queue: Option<&Queue>,
         log: &Log,
     ) -> Result<ClaimBounds, LogError> {
-        let ReviewedPartition { partition, policy, high_watermark } = candidate;
+        let ReviewedPartition {
+            partition,
+            policy,
+            high_watermark,
+        } = candidate;
         let config = self.replicas.node.config();
         let first_younger_than = |age_ms: Option<u64>| {
-            let Some(age_ms) = age_ms else { return Ok(Offset::ZERO) };
+            let Some(age_ms) = age_ms else {
+                return Ok(Offset::ZERO);
+            };
             let cutoff = Timestamp(partition.now().0.saturating_sub_unsigned(age_ms).max(0));
             // Tiered storage has records that are young enough, so nothing is given up.
-            let has_young_uploads =
-                partition.remote_log().is_some_and(|remote| remote.max_timestamp >= cutoff.0);
+            let has_young_uploads = partition
+                .remote_log()
+                .is_some_and(|remote| remote.max_timestamp >= cutoff.0);
             let first = log
                 .offset_for_time(cutoff, *high_watermark)?
                 .map_or(*high_watermark, |record| record.offset);
-            Ok::<_, LogError>(if has_young_uploads { Offset::ZERO } else { first })
+            Ok::<_, LogError>(if has_young_uploads {
+                Offset::ZERO
+            } else {
+                first
+            })
         };
 
         let mut bounds = ClaimBounds {
@@ -470,12 +530,20 @@ impl ClaimCollector {
     fn prepare_review(&self, partition: PartitionKey) -> Option<ReviewedPartition> {
         let partition = self.leader_partition(partition)?;
         let policy = self.claim_policy_of(&partition);
-        Some(ReviewedPartition { high_watermark: partition.high_watermark(), policy, partition })
+        Some(ReviewedPartition {
+            high_watermark: partition.high_watermark(),
+            policy,
+            partition,
+        })
     }
 
     fn leader_partition(&self, (topic, index): PartitionKey) -> Option<Arc<Partition>> {
-        let partition =
-            self.replicas.topic(TopicRef::Id(topic)).ok()?.leader_partition(index).ok()?;
+        let partition = self
+            .replicas
+            .topic(TopicRef::Id(topic))
+            .ok()?
+            .leader_partition(index)
+            .ok()?;
         partition.is_leader().then_some(partition)
     }
 
@@ -513,7 +581,11 @@ impl ClaimCollector {
             // The topic was created for the queue, and keeps only the records that are needed.
             is_queue_storage: queue.is_some_and(|queue| queue.owns_topic) && !has_retention,
             has_mqtt: image.topic(SESSIONS_TOPIC).is_some()
-                && node.config().mqtt.mapping_rules().any(|mapping| mapping.topic == *topic),
+                && node
+                    .config()
+                    .mqtt
+                    .mapping_rules()
+                    .any(|mapping| mapping.topic == *topic),
             has_explicit_retention: has_retention && has_retention_override(&image, topic),
             is_disk_full: partition.storage().dir.is_full(),
         }
@@ -522,18 +594,24 @@ impl ClaimCollector {
 
 /// The offset up to which retention would delete if nobody needed anything.
 fn expired_end(partition: &Partition, log: &Log, limit: Offset) -> Result<Offset, LogError> {
-    let newest_uploaded =
-        partition.remote_log().map_or(Timestamp::NONE, |remote| Timestamp(remote.max_timestamp));
+    let newest_uploaded = partition
+        .remote_log()
+        .map_or(Timestamp::NONE, |remote| Timestamp(remote.max_timestamp));
     log.total_retention_end(limit, newest_uploaded)
 }
 
 /// Whether the topic overrides `retention.ms` or `retention.bytes` with a limit.
 fn has_retention_override(image: &Image, topic: &str) -> bool {
-    image.config(&ConfigResource::Topic(topic.to_owned())).is_some_and(|overrides| {
-        let limits =
-            ["retention.ms", "retention.bytes"].into_iter().filter_map(|key| overrides.get(key));
-        limits.filter_map(|value| value.trim().parse::<i64>().ok()).any(|limit| limit >= 0)
-    })
+    image
+        .config(&ConfigResource::Topic(topic.to_owned()))
+        .is_some_and(|overrides| {
+            let limits = ["retention.ms", "retention.bytes"]
+                .into_iter()
+                .filter_map(|key| overrides.get(key));
+            limits
+                .filter_map(|value| value.trim().parse::<i64>().ok())
+                .any(|limit| limit >= 0)
+        })
 }
 
 fn first_offset_of(offsets: &OffsetSet) -> Offset {

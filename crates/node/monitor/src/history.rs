@@ -73,7 +73,11 @@ impl StatsHistory {
         let records_per_second = last_point.map_or(0.0, |point| {
             (records_written - point.records_written) as f64 / age(point).as_secs_f64()
         });
-        let totals = [records_per_second, survey.total.bytes as f64, survey.lag() as f64];
+        let totals = [
+            records_per_second,
+            survey.total.bytes as f64,
+            survey.lag() as f64,
+        ];
         self.points.push_back(HistoryPoint {
             taken_at: survey.taken_at,
             time_ms: survey.time_ms,
@@ -104,29 +108,46 @@ impl StatsHistory {
     #[must_use]
     pub fn totals(&self) -> [TimeSeries; 3] {
         std::array::from_fn(|index| {
-            self.points.iter().map(|point| (point.time_ms, point.totals[index])).collect()
+            self.points
+                .iter()
+                .map(|point| (point.time_ms, point.totals[index]))
+                .collect()
         })
     }
 
     /// The time series of a group's lag, without the times at which it was unknown.
     #[must_use]
     pub fn lag(&self, group: &str) -> TimeSeries {
-        let Some(values) = self.lags.get(group) else { return TimeSeries::new() };
-        let times =
-            self.points.iter().skip(self.points.len() - values.len()).map(|point| point.time_ms);
-        times.zip(values.iter().copied()).filter(|(_, lag)| !lag.is_nan()).collect()
+        let Some(values) = self.lags.get(group) else {
+            return TimeSeries::new();
+        };
+        let times = self
+            .points
+            .iter()
+            .skip(self.points.len() - values.len())
+            .map(|point| point.time_ms);
+        times
+            .zip(values.iter().copied())
+            .filter(|(_, lag)| !lag.is_nan())
+            .collect()
     }
 
     /// Records each change of a partition's leader, and of the controller, between two versions of the metadata. Only the newest `LEADER_CHANGES_MAX` are retained.
     pub fn record_leader_changes(&mut self, old: &Image, new: &Image, time_ms: i64) {
         let mut record_change = |topic_partition, from, to| {
             self.leader_changes.truncate(LEADER_CHANGES_MAX - 1);
-            self.leader_changes.push_front(LeaderChange { time_ms, topic_partition, from, to });
+            self.leader_changes.push_front(LeaderChange {
+                time_ms,
+                topic_partition,
+                from,
+                to,
+            });
         };
         for topic in new.topics() {
             // Two versions of the metadata share the `Arc` of a topic that has not changed.
-            let Some(old_topic) =
-                old.topic_by_id(topic.id).filter(|old_topic| !Arc::ptr_eq(old_topic, topic))
+            let Some(old_topic) = old
+                .topic_by_id(topic.id)
+                .filter(|old_topic| !Arc::ptr_eq(old_topic, topic))
             else {
                 continue;
             };

@@ -30,7 +30,10 @@ impl Collector for Scrape {
             _ => all_metrics(&self.protocol_metrics),
         };
         // Each view includes the metrics of the smaller ones.
-        for metric in metrics.into_iter().filter(|metric| metric.min_view <= self.view) {
+        for metric in metrics
+            .into_iter()
+            .filter(|metric| metric.min_view <= self.view)
+        {
             // The view for Strimzi's dashboards has only the metrics that have a name there.
             let name = if self.view == ScrapeView::Strimzi {
                 metric.strimzi_name
@@ -39,7 +42,11 @@ impl Collector for Scrape {
             };
             let Some(name) = name else { continue };
             let encoder = encoder.encode_descriptor(name, metric.help, None, metric.kind)?;
-            let mut samples = Samples { encoder, kind: metric.kind, result: Ok(()) };
+            let mut samples = Samples {
+                encoder,
+                kind: metric.kind,
+                result: Ok(()),
+            };
             (metric.read_samples)(self, &mut samples);
             samples.result?;
         }

@@ -22,8 +22,9 @@ pub fn memory_bytes_max(env: &Env) -> Option<u64> {
 #[must_use]
 pub fn container_memory_bytes(env: &Env) -> Option<u64> {
     let files = memory_limit_files(&read_kernel_file(env, "/proc/self/cgroup")?);
-    let limits =
-        files.iter().filter_map(|file| read_kernel_file(env, file)?.trim().parse::<u64>().ok());
+    let limits = files
+        .iter()
+        .filter_map(|file| read_kernel_file(env, file)?.trim().parse::<u64>().ok());
 
     // Without a limit, version 2 of control groups says `max`, and version 1 has a number near 2^63.
     limits.min().filter(|bytes| *bytes < 1 << 62)
@@ -57,7 +58,13 @@ pub fn available_cores() -> Option<usize> {
 
 /// The number of bytes after `label` in a line such as `VmRSS: 1024 kB`.
 fn parse_memory_field(text: &str, label: &str) -> Option<u64> {
-    let kilobytes: u64 = text.split_once(label)?.1.split_whitespace().next()?.parse().ok()?;
+    let kilobytes: u64 = text
+        .split_once(label)?
+        .1
+        .split_whitespace()
+        .next()?
+        .parse()
+        .ok()?;
     Some(kilobytes * 1024)
 }
 
@@ -66,20 +73,34 @@ pub(crate) fn cpu_seconds(env: &Env) -> Option<f64> {
     // The fields utime and stime, which Linux gives in hundredths of a second.
     let stat = read_kernel_file(env, "/proc/self/stat")?;
     let ticks = stat.rsplit_once(')')?.1.split_whitespace().skip(11).take(2);
-    Some(ticks.map(|field| field.parse::<f64>().ok()).sum::<Option<f64>>()? / 100.0)
+    Some(
+        ticks
+            .map(|field| field.parse::<f64>().ok())
+            .sum::<Option<f64>>()?
+            / 100.0,
+    )
 }
 
 /// The number of its open files and sockets. This blocks for a time that grows with that number.
 #[must_use]
 pub fn open_files(env: &Env) -> Option<usize> {
-    env.disk.read_dir("/proc/self/fd".as_ref()).ok().map(|entries| entries.len())
+    env.disk
+        .read_dir("/proc/self/fd".as_ref())
+        .ok()
+        .map(|entries| entries.len())
 }
 
 /// The limit on [`open_files`].
 #[must_use]
 pub fn open_files_max(env: &Env) -> Option<usize> {
     let limits = read_kernel_file(env, "/proc/self/limits")?;
-    limits.split_once("Max open files")?.1.split_whitespace().next()?.parse().ok()
+    limits
+        .split_once("Max open files")?
+        .1
+        .split_whitespace()
+        .next()?
+        .parse()
+        .ok()
 }
 
 /// The first 4 KiB of a file of the kernel, as text.

@@ -119,10 +119,15 @@ impl NodeReport {
     #[env::boxed]
     pub async fn collect(broker: &Arc<Broker>) -> Option<NodeReport> {
         let broker_handle = broker.clone();
-        let mut report =
-            env::blocking(move || collect_storage_report(&broker_handle)).await.ok()?;
-        (report.groups, report.has_incomplete_groups) =
-            collect_groups(broker.local_node(), broker.drivers(), GroupDetail::Positions).await;
+        let mut report = env::blocking(move || collect_storage_report(&broker_handle))
+            .await
+            .ok()?;
+        (report.groups, report.has_incomplete_groups) = collect_groups(
+            broker.local_node(),
+            broker.drivers(),
+            GroupDetail::Positions,
+        )
+        .await;
         Some(report)
     }
 
@@ -137,15 +142,19 @@ impl NodeReport {
 fn collect_storage_report(broker: &Broker) -> NodeReport {
     let online_dirs = broker.log_dirs().online();
     let mut report = NodeReport {
-        disks: online_dirs.iter().map(|storage| disk_stats(&storage.dir)).collect(),
+        disks: online_dirs
+            .iter()
+            .map(|storage| disk_stats(&storage.dir))
+            .collect(),
         ..NodeReport::default()
     };
     for topic in broker.topics() {
         let mut leader_partitions = Vec::new();
         for replica in topic.local_partitions() {
             let bytes = replica.known_size_bytes();
-            if let Some(dir_index) =
-                online_dirs.iter().position(|storage| Arc::ptr_eq(storage, replica.storage()))
+            if let Some(dir_index) = online_dirs
+                .iter()
+                .position(|storage| Arc::ptr_eq(storage, replica.storage()))
             {
                 report.disks[dir_index].used_bytes += bytes;
             }
@@ -169,11 +178,13 @@ fn collect_storage_report(broker: &Broker) -> NodeReport {
         }
     }
 
-    report.disks.extend(broker.log_dirs().offline().iter().map(|dir| DiskStats {
-        path: dir.path.display().to_string(),
-        error: Some(dir.reason.clone()),
-        ..DiskStats::default()
-    }));
+    report
+        .disks
+        .extend(broker.log_dirs().offline().iter().map(|dir| DiskStats {
+            path: dir.path.display().to_string(),
+            error: Some(dir.reason.clone()),
+            ..DiskStats::default()
+        }));
     report
 }
 
@@ -209,18 +220,27 @@ pub async fn collect_groups(
     let image = node.image();
     let deadline = Deadline::after(ALL_GROUPS_TIMEOUT);
     let includes_subscriptions = detail == GroupDetail::WithSubscriptions;
-    let filter = ListFilter { includes_subscriptions, ..ListFilter::default() };
-    let (listed_groups, list_error) =
-        drivers.groups.list_available(&filter, Some(ALL_GROUPS_TIMEOUT / 2)).await;
+    let filter = ListFilter {
+        includes_subscriptions,
+        ..ListFilter::default()
+    };
+    let (listed_groups, list_error) = drivers
+        .groups
+        .list_available(&filter, Some(ALL_GROUPS_TIMEOUT / 2))
+        .await;
     let mut is_incomplete = list_error.is_some();
 
     let mut groups = Vec::new();
     for group in listed_groups {
         // After the deadline, a group gets its offsets only if they are ready at once.
-        let offsets_timeout =
-            if deadline.has_passed() { Duration::ZERO } else { GROUP_OFFSETS_TIMEOUT };
-        let topics =
-            timeout(offsets_timeout, group_positions(drivers, &image, &group)).await.flatten();
+        let offsets_timeout = if deadline.has_passed() {
+            Duration::ZERO
+        } else {
+            GROUP_OFFSETS_TIMEOUT
+        };
+        let topics = timeout(offsets_timeout, group_positions(drivers, &image, &group))
+            .await
+            .flatten();
         is_incomplete |= topics.is_none();
         groups.push(GroupStats {
             name: group.group_id,
@@ -263,8 +283,10 @@ async fn group_positions(
         member: None,
     };
 
-    let GroupReply::FetchOffsets(Ok(topics)) =
-        drivers.groups.request(GroupRequest::FetchOffsets(request)).await
+    let GroupReply::FetchOffsets(Ok(topics)) = drivers
+        .groups
+        .request(GroupRequest::FetchOffsets(request))
+        .await
     else {
         return None;
     };
@@ -277,7 +299,10 @@ async fn group_positions(
                 lag: None,
             })
         });
-        (topic.topic.as_str().into(), positions.filter(|position| position.offset >= 0).collect())
+        (
+            topic.topic.as_str().into(),
+            positions.filter(|position| position.offset >= 0).collect(),
+        )
     });
     Some(topics.collect())
 }
@@ -294,7 +319,11 @@ async fn share_group_positions(
         let (first_queue, _) = queues.first()?;
         let topic = image.topic_by_id(TopicId(uuid::Uuid::from_bytes(first_queue.id.topic)))?;
         let positions = queues.iter().filter_map(|(queue, lag)| {
-            Some(GroupPosition { partition: queue.id.partition, offset: queue.start?.0, lag: *lag })
+            Some(GroupPosition {
+                partition: queue.id.partition,
+                offset: queue.start?.0,
+                lag: *lag,
+            })
         });
         Some((topic.name.clone(), positions.collect()))
     });

@@ -40,7 +40,10 @@ pub fn count_request(api: ApiKey) -> Option<Stopwatch<'static>> {
 /// Counts a Kafka response that has an error.
 #[cold]
 pub fn count_error(api: ApiKey, code: i16) {
-    *KAFKA_ERROR_COUNTS.lock().entry((api, ErrorCode::from_wire(code).name())).or_default() += 1;
+    *KAFKA_ERROR_COUNTS
+        .lock()
+        .entry((api, ErrorCode::from_wire(code).name()))
+        .or_default() += 1;
 }
 
 /// Counts an HTTP response.
@@ -51,9 +54,15 @@ pub fn count_http_response(status: u16) {
 /// The request count and durations of each Kafka API that was used.
 pub(crate) fn totals_by_api() -> impl Iterator<Item = (ApiKey, TimingTotals)> {
     let totals_of = |&api: &ApiKey| {
-        (api, TimingTotals::sum(TIMINGS.iter().filter_map(|shard| shard.get(api_slot(api)))))
+        (
+            api,
+            TimingTotals::sum(TIMINGS.iter().filter_map(|shard| shard.get(api_slot(api)))),
+        )
     };
-    ApiKey::ALL.iter().map(totals_of).filter(|(_, totals)| totals.count > 0)
+    ApiKey::ALL
+        .iter()
+        .map(totals_of)
+        .filter(|(_, totals)| totals.count > 0)
 }
 
 #[inline]

@@ -118,7 +118,10 @@ impl TopicStats {
                     / window.as_secs_f64(),
                 self.records_written,
             ),
-            None => (previous.records_per_second, previous.records_written_at_last_rate),
+            None => (
+                previous.records_per_second,
+                previous.records_written_at_last_rate,
+            ),
         };
     }
 }
@@ -134,18 +137,31 @@ impl Survey {
     ) -> Survey {
         let image = broker.image();
         let time_ms = broker.env().clock.wall_ms();
-        let nodes = image.brokers().map(|node| (node.id, NodeStats::default())).collect();
-        let mut survey =
-            Survey { taken_at, time_ms, image: image.clone(), nodes, ..Survey::default() };
+        let nodes = image
+            .brokers()
+            .map(|node| (node.id, NodeStats::default()))
+            .collect();
+        let mut survey = Survey {
+            taken_at,
+            time_ms,
+            image: image.clone(),
+            nodes,
+            ..Survey::default()
+        };
 
         for (node, report) in reports {
-            if report.as_ref().is_none_or(|report| report.has_incomplete_groups) {
+            if report
+                .as_ref()
+                .is_none_or(|report| report.has_incomplete_groups)
+            {
                 survey.missing_nodes.push(node.0);
             }
             survey.add_report(node, report.unwrap_or_default());
         }
 
-        image.topics().for_each(|topic| survey.count_partitions(broker, topic));
+        image
+            .topics()
+            .for_each(|topic| survey.count_partitions(broker, topic));
         survey.compute_totals(previous);
         survey.compute_lags();
         survey
@@ -177,7 +193,10 @@ impl Survey {
             }
         }
 
-        for (lag, count) in lags.into_iter().zip(replicas.fetch_lags(&consumer_positions).await) {
+        for (lag, count) in lags
+            .into_iter()
+            .zip(replicas.fetch_lags(&consumer_positions).await)
+        {
             // The count can only lower a lag: a share group has finished some of the later messages, and the log may have grown.
             *lag = count.map_or(*lag, |count| count.messages.min(*lag));
         }
@@ -201,8 +220,10 @@ impl Survey {
         &mut self,
         count_open: impl Fn(TopicId, i32, Range<i64>) -> i64,
     ) {
-        for (id, stats) in
-            self.topics.iter_mut().filter(|(_, stats)| stats.open_dead_letters.is_some())
+        for (id, stats) in self
+            .topics
+            .iter_mut()
+            .filter(|(_, stats)| stats.open_dead_letters.is_some())
         {
             let partitions = (0..)
                 .zip(&stats.partitions)
@@ -235,7 +256,11 @@ impl Survey {
     /// A group by its name.
     #[must_use]
     pub fn group(&self, name: &str) -> Option<&GroupStats> {
-        self.groups.get(self.groups.binary_search_by(|group| (*group.name).cmp(name)).ok()?)
+        self.groups.get(
+            self.groups
+                .binary_search_by(|group| (*group.name).cmp(name))
+                .ok()?,
+        )
     }
 
     /// The lag of all groups together.
@@ -249,7 +274,9 @@ impl Survey {
         self.nodes.entry(node).or_default().disks = report.disks;
         self.groups.extend(report.groups);
         for (id, leader_partitions) in report.topics {
-            let Some(topic) = self.image.topic_by_id(id) else { continue };
+            let Some(topic) = self.image.topic_by_id(id) else {
+                continue;
+            };
             let partitions = &mut self.topics.entry(id).or_default().partitions;
             partitions.resize(topic.partitions.len(), None);
             for (partition_index, offsets) in leader_partitions {
@@ -268,22 +295,31 @@ impl Survey {
 
     /// Adds a topic's partitions to the counts by state, such as offline or under-replicated, for the cluster and for each node. Also marks a dead-letter topic, so that its open dead letters are counted.
     fn count_partitions(&mut self, broker: &Broker, topic: &TopicImage) {
-        let config =
-            broker.topic(TopicRef::Id(topic.id)).ok().map(|local_topic| local_topic.config());
-        if config.as_ref().is_some_and(|config| config.dead_letter_enabled) {
+        let config = broker
+            .topic(TopicRef::Id(topic.id))
+            .ok()
+            .map(|local_topic| local_topic.config());
+        if config
+            .as_ref()
+            .is_some_and(|config| config.dead_letter_enabled)
+        {
             self.topics.entry(topic.id).or_default().open_dead_letters = Some(0);
         }
         for (partition_index, partition) in (0..).zip(&topic.partitions) {
             let replication_factor = topic.replication_factor(partition_index);
-            let min_in_sync =
-                config.as_ref().map_or(1, |config| config.min_in_sync(replication_factor));
-            self.partition_counts.add(partition, replication_factor, min_in_sync);
+            let min_in_sync = config
+                .as_ref()
+                .map_or(1, |config| config.min_in_sync(replication_factor));
+            self.partition_counts
+                .add(partition, replication_factor, min_in_sync);
             self.item_count += partition.replicas.len();
             for &node in partition.replicas.iter() {
                 let node_stats = self.nodes.entry(node).or_default();
                 node_stats.replicas += 1;
                 if partition.leader == Some(node) {
-                    node_stats.leader_partitions.add(partition, replication_factor, min_in_sync);
+                    node_stats
+                        .leader_partitions
+                        .add(partition, replication_factor, min_in_sync);
                 }
             }
         }
@@ -293,8 +329,11 @@ impl Survey {
     fn compute_totals(&mut self, previous: &Survey) {
         let window = Some(self.taken_at.saturating_sub(previous.rates_computed_at))
             .filter(|elapsed| *elapsed >= RATE_WINDOW_MIN);
-        self.rates_computed_at =
-            if window.is_some() { self.taken_at } else { previous.rates_computed_at };
+        self.rates_computed_at = if window.is_some() {
+            self.taken_at
+        } else {
+            previous.rates_computed_at
+        };
         let mut total_growth = 0;
         for (id, stats) in &mut self.topics {
             let previous_stats = previous.topic(*id);
@@ -313,13 +352,18 @@ impl Survey {
             }
 
             stats.update_write_rate(previous_stats, growth, window);
-            if self.image.topic_by_id(*id).is_some_and(|topic| !topic.internal) {
+            if self
+                .image
+                .topic_by_id(*id)
+                .is_some_and(|topic| !topic.internal)
+            {
                 self.total.records += stats.records;
                 self.total.bytes += stats.bytes;
                 total_growth += growth;
             }
         }
-        self.total.update_write_rate(&previous.total, total_growth, window);
+        self.total
+            .update_write_rate(&previous.total, total_growth, window);
     }
 
     /// Sorts the groups by name, removes duplicates, and fills in each lag that a coordinator has not reported from the partition's high watermark. Sums up the lag of each group.
@@ -336,8 +380,9 @@ impl Survey {
                 for position in positions {
                     let offsets =
                         topic_stats.and_then(|stats| stats.partition_offsets(position.partition));
-                    position.lag =
-                        position.lag.or(offsets.map(|offsets| offsets.lag(position.offset)));
+                    position.lag = position
+                        .lag
+                        .or(offsets.map(|offsets| offsets.lag(position.offset)));
                     group.lag += position.lag.unwrap_or(0);
                 }
             }

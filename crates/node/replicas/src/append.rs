@@ -43,7 +43,10 @@ impl<'a> BatchSender<'a> {
             return BatchSender::default();
         }
 
-        let claimant = ProducerIdentity { user: caller.name(), owner_hash: None };
+        let claimant = ProducerIdentity {
+            user: caller.name(),
+            owner_hash: None,
+        };
         BatchSender {
             claimant: (!guard.may_write_stamps(caller)).then_some(claimant),
             author: Some(RecordAuthor::new(
@@ -62,7 +65,13 @@ pub fn append(
     acks: Acks,
     verification: TransactionVerification,
 ) -> Result<AppendedBatches, PartitionAppendError> {
-    append_from_sender(BatchSender::default(), partition, batches, acks, verification)
+    append_from_sender(
+        BatchSender::default(),
+        partition,
+        batches,
+        acks,
+        verification,
+    )
 }
 
 /// Appends a client's batches to the leader's log. On a topic with delayed delivery, first rewrites the delayed records so that consumers do not see them yet. Does not wait for the disk.
@@ -90,8 +99,11 @@ pub fn append_from_sender(
     let batches_to_store = rewritten.as_deref().unwrap_or(batches);
     // The bytes that the broker has added do not count against `max.message.bytes`.
     let added_bytes = batches_to_store.len().saturating_sub(batches.len());
-    let append_options =
-        AppendOptions { claimant: sender.claimant, added_bytes, expected_end: None };
+    let append_options = AppendOptions {
+        claimant: sender.claimant,
+        added_bytes,
+        expected_end: None,
+    };
     partition
         .append_from_client(batches_to_store, origin, append_options, min_in_sync)
         .inspect(count_traffic)
@@ -123,8 +135,14 @@ fn hide_delayed_records(
         author,
     );
     rewritten.map_err(|(index, error)| {
-        let records = vec![RejectedRecord { index, message: error.to_string() }];
-        AppendError::InvalidRecord { message: error.to_string(), records }
+        let records = vec![RejectedRecord {
+            index,
+            message: error.to_string(),
+        }];
+        AppendError::InvalidRecord {
+            message: error.to_string(),
+            records,
+        }
     })
 }
 
@@ -176,7 +194,13 @@ impl AckWait {
         // During a reassignment, the leader's copy is not enough, because the reassignment may drop it.
         let is_leader_enough =
             acks != Acks::All && partition.replica_count() > 1 && !partition.is_reassigning();
-        AckWait { partition, offset, epoch, is_leader_enough, waiter_key: None }
+        AckWait {
+            partition,
+            offset,
+            epoch,
+            is_leader_enough,
+            waiter_key: None,
+        }
     }
 
     /// Whether followers have to store the records as well.
@@ -215,7 +239,9 @@ impl AckWait {
 
         // Registers before it checks again: tasks are woken when the log directory fails, the topic is
         // deleted or another broker leads.
-        self.waiter_key = self.waiters().register(self.waiter_key, self.offset, context.waker());
+        self.waiter_key = self
+            .waiters()
+            .register(self.waiter_key, self.offset, context.waker());
         match self.outcome() {
             Some(outcome) => Poll::Ready(outcome),
             None => Poll::Pending,

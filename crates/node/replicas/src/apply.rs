@@ -48,7 +48,12 @@ impl MetadataApplier {
         }
 
         for dir in self.replicas.log_dirs.dirs() {
-            let topic_exists = |id| self.replicas.topics.topic(TopicRef::Id(TopicId(id))).is_some();
+            let topic_exists = |id| {
+                self.replicas
+                    .topics
+                    .topic(TopicRef::Id(TopicId(id)))
+                    .is_some()
+            };
             let orphan_dirs = dir.find_orphaned_dirs(topic_exists);
             if let Some(first) = orphan_dirs.first() {
                 tracing::warn!(
@@ -101,8 +106,11 @@ impl MetadataApplier {
             self.open_topic(image, topic);
         }
 
-        let mut grown_topics: Vec<&Arc<TopicImage>> =
-            delta.partitions_added.iter().map(|added| &added.topic).collect();
+        let mut grown_topics: Vec<&Arc<TopicImage>> = delta
+            .partitions_added
+            .iter()
+            .map(|added| &added.topic)
+            .collect();
         grown_topics.dedup_by_key(|topic| topic.id);
         for topic in grown_topics {
             self.add_new_partitions(topic);
@@ -126,7 +134,9 @@ impl MetadataApplier {
 
         for changed in &delta.configs_changed {
             if let ConfigResource::Group(group) = changed {
-                self.node.group_settings.update(&self.node.config(), image, group);
+                self.node
+                    .group_settings
+                    .update(&self.node.config(), image, group);
             }
         }
 
@@ -152,27 +162,38 @@ impl MetadataApplier {
         let (config, errors) = self.node.config_at_start.with_cluster_configs(image);
         for log_dir in self.replicas.log_dirs.dirs() {
             log_dir.set_reserve(config.log_dir_reserve_bytes);
-            log_dir.disk_budget().set_min_time_percent(config.log_background_percent_min);
+            log_dir
+                .disk_budget()
+                .set_min_time_percent(config.log_background_percent_min);
         }
 
         self.replicas
             .replicator
             .set_throttle_rates(config.balance.send_rate, config.balance.receive_rate);
-        self.node.quorum.set_latency_limits(config.slow_nodes.limits);
+        self.node
+            .quorum
+            .set_latency_limits(config.slow_nodes.limits);
         self.replicas.topics.enable_schema_check_for_broker(&config);
         self.node.config.store(Arc::new(config));
         for error in errors {
             tracing::error!(%error, "a setting of the cluster contradicts this node's start settings, and is left out");
         }
-        self.node.group_settings.update_all(&self.node.config(), image);
+        self.node
+            .group_settings
+            .update_all(&self.node.config(), image);
     }
 
     /// Creates this node's partitions of a topic and adds the topic to the topic table. Then notifies the observer, which runs the coordinators on top of the partitions.
     fn open_topic(&self, image: &Image, topic: &TopicImage) {
         let config = self.topic_config(image, &topic.name);
         let partitions = self.open_partitions(topic, &config, 0);
-        let local_topic =
-            Arc::new(Topic::new(topic.id, topic.name.clone(), topic.internal, config, partitions));
+        let local_topic = Arc::new(Topic::new(
+            topic.id,
+            topic.name.clone(),
+            topic.internal,
+            config,
+            partitions,
+        ));
         self.replicas.topics.insert(local_topic.clone());
         if crate::flush::flush_interval(&local_topic.config()).is_some() {
             self.flush_interval_changed.notify_one();
@@ -182,7 +203,9 @@ impl MetadataApplier {
 
     /// Creates this node's replicas of the partitions that were added to a topic.
     fn add_new_partitions(&self, topic_image: &TopicImage) {
-        let Some(topic) = self.replicas.topics.topic(TopicRef::Id(topic_image.id)) else { return };
+        let Some(topic) = self.replicas.topics.topic(TopicRef::Id(topic_image.id)) else {
+            return;
+        };
         let mut partitions = topic.locations();
         let added = self.open_partitions(topic_image, &topic.config(), partitions.len());
         partitions.extend(added);
@@ -192,7 +215,9 @@ impl MetadataApplier {
 
     /// Removes a deleted topic from the topic table, takes its partitions out of service, and deletes their files.
     fn remove_topic(&self, topic_image: &TopicImage) {
-        let Some(topic) = self.replicas.topics.remove(topic_image.id) else { return };
+        let Some(topic) = self.replicas.topics.remove(topic_image.id) else {
+            return;
+        };
         let partitions = topic.local_partitions();
         for partition in &partitions {
             partition.stop_replica();
@@ -200,15 +225,19 @@ impl MetadataApplier {
         self.observer.on_topic_deleted(&topic);
 
         for storage in self.replicas.log_dirs.online() {
-            let partitions_in_dir =
-                partitions.iter().filter(|partition| Arc::ptr_eq(partition.storage(), storage));
-            let partition_indexes: Vec<i32> =
-                partitions_in_dir.map(|partition| partition.id().index).collect();
+            let partitions_in_dir = partitions
+                .iter()
+                .filter(|partition| Arc::ptr_eq(partition.storage(), storage));
+            let partition_indexes: Vec<i32> = partitions_in_dir
+                .map(|partition| partition.id().index)
+                .collect();
             if partition_indexes.is_empty() {
                 continue;
             }
             if let Err(error) =
-                storage.dir.delete_partitions(&topic.name, topic.id.0, &partition_indexes)
+                storage
+                    .dir
+                    .delete_partitions(&topic.name, topic.id.0, &partition_indexes)
             {
                 tracing::error!(
                     topic = %topic.name, %error, "cannot delete the files of a deleted topic"
@@ -224,7 +253,9 @@ impl MetadataApplier {
 
     /// Applies the current settings to a topic and its partitions, and wakes the background work that depends on them.
     fn apply_topic_config(&self, image: &Image, topic: &Topic) {
-        let Some(topic_image) = image.topic_by_id(topic.id) else { return };
+        let Some(topic_image) = image.topic_by_id(topic.id) else {
+            return;
+        };
         let config = self.topic_config(image, &topic.name);
         self.replicas.topics.enable_schema_check_for_topic(&config);
         topic.set_config(config, |index| topic_image.replication_factor(index));
@@ -259,7 +290,9 @@ impl MetadataApplier {
 
     /// Reapplies a topic's settings if the metadata says that its offsets will be assigned a second time, as in a recreated topic. The logs have to know that before a new leader takes its first record.
     fn configure_if_offsets_are_reused(&self, image: &Image, topic_image: &TopicImage) {
-        let reused_at = image.offsets_reused_ms(&topic_image.name).map(records::Timestamp);
+        let reused_at = image
+            .offsets_reused_ms(&topic_image.name)
+            .map(records::Timestamp);
         if let Some(topic) = self.replicas.topics.topic(TopicRef::Id(topic_image.id))
             && topic.config().log.offsets_reused_at != reused_at
         {
@@ -296,7 +329,11 @@ impl MetadataApplier {
             return ReplicaLocation::Elsewhere;
         }
 
-        let id = PartitionId { topic_id: topic.id, topic: topic.name.clone(), index };
+        let id = PartitionId {
+            topic_id: topic.id,
+            topic: topic.name.clone(),
+            index,
+        };
         let Some(storage) = self.replicas.log_dirs.dir_of_replica(topic, index).cloned() else {
             return ReplicaLocation::Offline;
         };
@@ -321,8 +358,10 @@ impl MetadataApplier {
     fn update_replication_peers(&self, image: &Image) {
         let local_broker_epoch = image.broker(self.node.id).map_or(-1, |broker| broker.epoch);
         let inter_broker_listener = &self.node.config_at_start.node_listener;
-        let peers =
-            image.brokers().filter(|broker| broker.id != self.node.id).filter_map(|broker| {
+        let peers = image
+            .brokers()
+            .filter(|broker| broker.id != self.node.id)
+            .filter_map(|broker| {
                 let inter_broker_endpoint = broker
                     .endpoints
                     .iter()
@@ -340,7 +379,9 @@ impl MetadataApplier {
                 ))
             });
 
-        self.replicas.replicator.set_nodes(local_broker_epoch, peers.collect());
+        self.replicas
+            .replicator
+            .set_nodes(local_broker_epoch, peers.collect());
     }
 }
 

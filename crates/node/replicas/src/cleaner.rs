@@ -39,7 +39,9 @@ pub fn start(replicas: &Arc<Replicas>) {
             }
         }
     };
-    *cleaners.threads.lock() = (0..config.log_cleaner_threads).filter_map(spawn_cleaner).collect();
+    *cleaners.threads.lock() = (0..config.log_cleaner_threads)
+        .filter_map(spawn_cleaner)
+        .collect();
 }
 
 /// The loop of a log cleaner thread: compacts one log after the other, and backs off when none is due. Ends when the node stops.
@@ -54,10 +56,19 @@ fn run_cleaner_thread(state: &CleanerState, replicas: &Weak<Replicas>) {
         // Log directories take turns, so that a busy disk does not hold up the others.
         for _ in &state.cleaners {
             let dir_index = state.next_dir.fetch_add(1, Ordering::Relaxed) % state.cleaners.len();
-            let next = state.cleaners.get(dir_index).zip(replicas.log_dirs.online().get(dir_index));
-            let Some((cleaner, storage)) = next else { break };
-            let throttle =
-                Throttle::new(&state.stop, &replicas.node.env, &storage.dir, bytes_per_second);
+            let next = state
+                .cleaners
+                .get(dir_index)
+                .zip(replicas.log_dirs.online().get(dir_index));
+            let Some((cleaner, storage)) = next else {
+                break;
+            };
+            let throttle = Throttle::new(
+                &state.stop,
+                &replicas.node.env,
+                &storage.dir,
+                bytes_per_second,
+            );
             outcome = cleaner.compact_next(
                 replicas.compaction_candidates(storage),
                 &compaction_config(&config),
@@ -120,19 +131,22 @@ impl Replicas {
         let candidates_of_topic = |topic: &Arc<crate::topic_table::Topic>| {
             let name = topic.name.clone();
             let is_internal = topic.internal;
-            topic.local_partitions().into_iter().filter_map(move |partition| {
-                if !Arc::ptr_eq(partition.storage(), storage) {
-                    return None;
-                }
-                Some(CleanerCandidate {
-                    topic: name.clone(),
-                    partition: partition.id().index,
-                    log: partition.log_if_open()?,
-                    high_watermark: partition.high_watermark(),
-                    // An internal topic does not wait for its active segment to fill.
-                    rolls_early: is_internal,
+            topic
+                .local_partitions()
+                .into_iter()
+                .filter_map(move |partition| {
+                    if !Arc::ptr_eq(partition.storage(), storage) {
+                        return None;
+                    }
+                    Some(CleanerCandidate {
+                        topic: name.clone(),
+                        partition: partition.id().index,
+                        log: partition.log_if_open()?,
+                        high_watermark: partition.high_watermark(),
+                        // An internal topic does not wait for its active segment to fill.
+                        rolls_early: is_internal,
+                    })
                 })
-            })
         };
         compacted_topics.flat_map(candidates_of_topic).collect()
     }

@@ -35,7 +35,10 @@ impl Cleaners {
             next_dir: AtomicUsize::new(0),
             stop: StopSignal::default(),
         };
-        Cleaners { state: Arc::new(state), threads: Mutex::default() }
+        Cleaners {
+            state: Arc::new(state),
+            threads: Mutex::default(),
+        }
     }
 
     /// Drops all state about a deleted topic.
@@ -56,7 +59,11 @@ impl Cleaners {
     /// The partitions whose last compaction has failed.
     #[must_use]
     pub fn failures(&self) -> Vec<CompactionFailure> {
-        self.state.cleaners.iter().flat_map(Cleaner::failures).collect()
+        self.state
+            .cleaners
+            .iter()
+            .flat_map(Cleaner::failures)
+            .collect()
     }
 
     /// Stops the threads and waits for them.

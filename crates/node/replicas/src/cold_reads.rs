@@ -32,7 +32,9 @@ impl RunningReads {
     /// Runs the disk read `work`, and lists its start time meanwhile, so that a read that hangs can be noticed.
     fn track<T>(&self, work: impl FnOnce() -> T) -> T {
         let mut start_times = self.start_times.lock();
-        let read_id = start_times.last_key_value().map_or(0, |(last_id, _)| last_id + 1);
+        let read_id = start_times
+            .last_key_value()
+            .map_or(0, |(last_id, _)| last_id + 1);
         start_times.insert(read_id, self.clock.monotonic());
         drop(start_times);
 
@@ -46,8 +48,14 @@ impl ColdReads {
     /// An empty queue.
     #[must_use]
     pub fn new(clock: Arc<dyn Clock>) -> ColdReads {
-        let running = Arc::new(RunningReads { clock, start_times: Mutex::default() });
-        ColdReads { permits: Arc::new(Semaphore::new(COLD_READS_MAX)), running }
+        let running = Arc::new(RunningReads {
+            clock,
+            start_times: Mutex::default(),
+        });
+        ColdReads {
+            permits: Arc::new(Semaphore::new(COLD_READS_MAX)),
+            running,
+        }
     }
 
     /// How long the oldest read has been running. A bad sector can hang one read while the rest of the disk responds.

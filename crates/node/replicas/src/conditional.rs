@@ -62,7 +62,9 @@ impl Replicas {
         // The task fails only if its thread does, as at a shutdown. `NotLeader` makes the client retry.
         append_task
             .await
-            .unwrap_or(Err(ConditionalAppendError::Rejected(PartitionAppendError::NotLeader)))
+            .unwrap_or(Err(ConditionalAppendError::Rejected(
+                PartitionAppendError::NotLeader,
+            )))
     }
 
     /// Appends those records of an uncompressed `batch` that the log does not have yet. A record is a duplicate if one at or after `from` has the same `identity`. Returns the offset that has to be acknowledged for all of them to be stored.
@@ -75,7 +77,9 @@ impl Replicas {
     ) -> Result<Offset, ConditionalAppendError> {
         let append_task = self.cold_reads.run(move || {
             let batch = Batch::parse(&batch).map_err(unreadable_error)?;
-            let records = batch.records(batch.record_section()).collect::<Result<Vec<_>, _>>();
+            let records = batch
+                .records(batch.record_section())
+                .collect::<Result<Vec<_>, _>>();
             let records = records.map_err(unreadable_error)?;
             let mut missing_identities = BTreeSet::from_iter(records.iter().map(identity));
 
@@ -92,12 +96,16 @@ impl Replicas {
                 }
 
                 let mut builder = BatchBuilder::new(Codec::None);
-                let missing_records =
-                    records.iter().filter(|record| missing_identities.contains(&identity(record)));
+                let missing_records = records
+                    .iter()
+                    .filter(|record| missing_identities.contains(&identity(record)));
                 for (offset_delta, record) in (0..).zip(missing_records) {
                     builder.push_record(
                         record.timestamp(&batch.header),
-                        &Record { offset_delta, ..*record },
+                        &Record {
+                            offset_delta,
+                            ..*record
+                        },
                     );
                 }
                 builder.build().map_err(unreadable_error)
@@ -105,8 +113,9 @@ impl Replicas {
         });
         match append_task
             .await
-            .unwrap_or(Err(ConditionalAppendError::Rejected(PartitionAppendError::NotLeader)))
-        {
+            .unwrap_or(Err(ConditionalAppendError::Rejected(
+                PartitionAppendError::NotLeader,
+            ))) {
             Ok(appended) => Ok(appended.end_offset),
             Err(ConditionalAppendError::Conflict(last_duplicate)) => {
                 Ok(last_duplicate.offset.next())
@@ -127,7 +136,10 @@ fn check_and_append(
         let end = log.log_end();
         let batch = build_batch(&log, from.max(log.log_start())..end)?;
 
-        let append_options = AppendOptions { expected_end: Some(end), ..AppendOptions::default() };
+        let append_options = AppendOptions {
+            expected_end: Some(end),
+            ..AppendOptions::default()
+        };
         match partition.append_from_client(
             &batch,
             AppendOrigin::Client,
@@ -142,7 +154,9 @@ fn check_and_append(
             }
         }
     }
-    Err(unreadable_error("the log grows faster than it can be checked"))
+    Err(unreadable_error(
+        "the log grows faster than it can be checked",
+    ))
 }
 
 /// Calls `visit` with each record at these offsets in order, whether it is acknowledged or not. Skips transaction markers.
@@ -151,9 +165,14 @@ fn for_each_record(
     offsets: Range<Offset>,
     mut visit: impl FnMut(Entry),
 ) -> Result<(), ConditionalAppendError> {
-    let Range { start: mut next, end } = offsets;
+    let Range {
+        start: mut next,
+        end,
+    } = offsets;
     while next < end {
-        let slice = log.read(next, end, SCAN_READ_BYTES).map_err(unreadable_error)?;
+        let slice = log
+            .read(next, end, SCAN_READ_BYTES)
+            .map_err(unreadable_error)?;
         for region in &slice.regions {
             let batch_bytes = load_region(region, DiskWait::Allowed)
                 .map_err(ConditionalAppendError::Unreadable)?;
@@ -162,13 +181,19 @@ fn for_each_record(
                 // A window holds a limited number of records, so a large batch takes several.
                 while next < batch.header.next_offset() && !batch.header.attributes.is_control() {
                     let mut window = RecordWindow::empty_at(next);
-                    window.add_batch(&batch, &batch_bytes).map_err(unreadable_error)?;
+                    window
+                        .add_batch(&batch, &batch_bytes)
+                        .map_err(unreadable_error)?;
                     next = window.offsets.end;
                     window.entries.into_iter().for_each(&mut visit);
                 }
             }
         }
-        next = if slice.regions.is_empty() { end } else { slice.next_offset };
+        next = if slice.regions.is_empty() {
+            end
+        } else {
+            slice.next_offset
+        };
     }
     Ok(())
 }

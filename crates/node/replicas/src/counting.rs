@@ -81,7 +81,11 @@ impl Replicas {
             let replicas = self.clone();
             let request = CountMessages(indexes.iter().map(|index| positions[*index]).collect());
             calls.spawn(async move {
-                let counts = replicas.node.link().call(leader, &request, COUNT_TIMEOUT).await;
+                let counts = replicas
+                    .node
+                    .link()
+                    .call(leader, &request, COUNT_TIMEOUT)
+                    .await;
                 indexes.into_iter().zip(counts.unwrap_or_default())
             });
         }
@@ -101,20 +105,28 @@ impl Replicas {
     ) -> Vec<Option<MessageCount>> {
         let mut bytes_left = COUNTING_BYTES_MAX;
         let mut counts = Vec::with_capacity(request.0.len());
-        for ConsumerPosition { topic, partition, offset } in request.0 {
-            let partition =
-                self.topic(TopicRef::Id(topic)).and_then(|topic| topic.leader_partition(partition));
-            counts.push(match partition.ok().filter(|partition| partition.is_leader()) {
-                Some(leader_partition) => Some(
-                    self.count_messages(
-                        &leader_partition,
-                        offset..leader_partition.high_watermark(),
-                        &mut bytes_left,
-                    )
-                    .await,
-                ),
-                None => None,
-            });
+        for ConsumerPosition {
+            topic,
+            partition,
+            offset,
+        } in request.0
+        {
+            let partition = self
+                .topic(TopicRef::Id(topic))
+                .and_then(|topic| topic.leader_partition(partition));
+            counts.push(
+                match partition.ok().filter(|partition| partition.is_leader()) {
+                    Some(leader_partition) => Some(
+                        self.count_messages(
+                            &leader_partition,
+                            offset..leader_partition.high_watermark(),
+                            &mut bytes_left,
+                        )
+                        .await,
+                    ),
+                    None => None,
+                },
+            );
         }
         counts
     }
@@ -142,8 +154,9 @@ impl Replicas {
         let mut messages = local_start - start;
         let mut next_offset = local_start;
         while next_offset < offsets.end
-            && let Some(span) =
-                self.count_span(partition, next_offset..offsets.end, bytes_left).await
+            && let Some(span) = self
+                .count_span(partition, next_offset..offsets.end, bytes_left)
+                .await
         {
             messages += span.messages;
             next_offset = span.end;
@@ -151,7 +164,10 @@ impl Replicas {
 
         let unread_offsets = (offsets.end - next_offset).max(0);
         let is_exact = unread_offsets == 0 && local_start == start && !is_compacted;
-        MessageCount { messages: messages + unread_offsets, is_exact }
+        MessageCount {
+            messages: messages + unread_offsets,
+            is_exact,
+        }
     }
 
     /// Counts the messages from `offsets.start` up to some later offset, and caches the result on the leader as a span. Uses a cached span if there is one. Subtracts what it reads from `bytes_left`.
@@ -165,7 +181,10 @@ impl Replicas {
     ) -> Option<CountedRange> {
         let epoch = partition.leader_epoch();
         let (cached_span, next_span_start) = partition.with_range_cache(epoch, |spans| {
-            (spans.counted_range_at(offsets.start), spans.next_start(offsets.start))
+            (
+                spans.counted_range_at(offsets.start),
+                spans.next_start(offsets.start),
+            )
         })?;
         if cached_span.is_some() {
             return cached_span;
@@ -174,10 +193,15 @@ impl Replicas {
         // A new span must not overlap the next cached one.
         let limit = next_span_start.map_or(offsets.end, |start| start.min(offsets.end));
         let stop_at_bytes_left = bytes_left.saturating_sub(SPAN_BYTES);
-        let mut span = CountedRange { end: offsets.start, messages: 0 };
+        let mut span = CountedRange {
+            end: offsets.start,
+            messages: 0,
+        };
         while span.end < limit && *bytes_left > stop_at_bytes_left {
-            let window =
-                self.try_read_entries(partition, span.end, Isolation::Committed).await.ok()?;
+            let window = self
+                .try_read_entries(partition, span.end, Isolation::Committed)
+                .await
+                .ok()?;
             *bytes_left = bytes_left.saturating_sub(window.retained_bytes.max(READ_COST_BYTES_MIN));
             if window.offsets.end <= span.end {
                 break;

@@ -26,14 +26,21 @@ pub fn check_dead_letter_topic(node: &Node, name: &str) -> Result<(), String> {
     let config = node.config();
     let prefix = &config.dead_letter_topic_prefix;
     if !name.starts_with(prefix.as_str()) {
-        return Err(format!("the name of the dead-letter topic {name} has to begin with {prefix}"));
+        return Err(format!(
+            "the name of the dead-letter topic {name} has to begin with {prefix}"
+        ));
     }
 
     let image = node.image();
-    let Some(topic) = image.topic(name) else { return Ok(()) };
+    let Some(topic) = image.topic(name) else {
+        return Ok(());
+    };
     let overrides = image.config(&ConfigResource::Topic(name.to_owned()));
-    let is_enabled =
-        |key| overrides.and_then(|settings| settings.get(key)).is_some_and(|value| value == "true");
+    let is_enabled = |key| {
+        overrides
+            .and_then(|settings| settings.get(key))
+            .is_some_and(|value| value == "true")
+    };
 
     // An exclusive or AMQP-only queue is rejected, because the user who declared it may lack the permission to read the dead letters.
     let queue = image.topology().queue_of(topic.id);
@@ -44,7 +51,9 @@ pub fn check_dead_letter_topic(node: &Node, name: &str) -> Result<(), String> {
         ));
     }
     if !is_enabled(DEAD_LETTER_ENABLE_KEY) {
-        return Err(format!("set {DEAD_LETTER_ENABLE_KEY}=true on the topic {name}"));
+        return Err(format!(
+            "set {DEAD_LETTER_ENABLE_KEY}=true on the topic {name}"
+        ));
     }
     Ok(())
 }
@@ -105,13 +114,21 @@ impl Replicas {
         if (is_required || config.dead_letter_auto_create)
             && self.node.image().topic(name).is_none()
         {
-            let size_limit = is_required
-                .then(|| ("max.message.bytes".to_owned(), DEAD_LETTER_BYTES_MAX.to_string()));
+            let size_limit = is_required.then(|| {
+                (
+                    "max.message.bytes".to_owned(),
+                    DEAD_LETTER_BYTES_MAX.to_string(),
+                )
+            });
             let configs = size_limit
                 .into_iter()
                 .chain([(DEAD_LETTER_ENABLE_KEY.to_owned(), "true".to_owned())])
                 .collect();
-            let topic = CreateTopic { name: name.to_owned(), configs, ..CreateTopic::default() };
+            let topic = CreateTopic {
+                name: name.to_owned(),
+                configs,
+                ..CreateTopic::default()
+            };
             self.create_topics(vec![topic], &crate::node::SubmitMode::Apply)
                 .await
                 .pop()
@@ -134,12 +151,19 @@ impl Replicas {
         topic: &Topic,
         partition: i32,
     ) -> Result<i64, DeadLetterError> {
-        let request = DeadLetterEndOffset { topic: topic.id, partition };
+        let request = DeadLetterEndOffset {
+            topic: topic.id,
+            partition,
+        };
         let timeout = self.node.config().share_write_timeout;
         Ok(self
             .node
             .link()
-            .call(self.dead_letter_leader(topic, partition)?, &request, timeout)
+            .call(
+                self.dead_letter_leader(topic, partition)?,
+                &request,
+                timeout,
+            )
             .await??)
     }
 
@@ -152,12 +176,21 @@ impl Replicas {
         batch: Bytes,
         duplicate_search: DuplicateSearch,
     ) -> Result<(), DeadLetterError> {
-        let request = AppendDeadLetters { topic: topic.id, partition, batch, duplicate_search };
+        let request = AppendDeadLetters {
+            topic: topic.id,
+            partition,
+            batch,
+            duplicate_search,
+        };
         let timeout = self.node.config().share_write_timeout;
         Ok(self
             .node
             .link()
-            .call(self.dead_letter_leader(topic, partition)?, &request, timeout)
+            .call(
+                self.dead_letter_leader(topic, partition)?,
+                &request,
+                timeout,
+            )
             .await??)
     }
 
@@ -180,7 +213,9 @@ impl Replicas {
     ) -> Result<i64, String> {
         let topic = self.topic(TopicRef::Id(request.topic));
         let partition = topic.and_then(|topic| topic.leader_partition(request.partition));
-        partition.map(|partition| partition.high_watermark().0).map_err(|error| error.to_string())
+        partition
+            .map(|partition| partition.high_watermark().0)
+            .map_err(|error| error.to_string())
     }
 
     /// Handles [`AppendDeadLetters`] on the partition's leader: appends the dead letters that an earlier attempt has not written, and waits until all in-sync replicas have the whole batch.
@@ -189,8 +224,9 @@ impl Replicas {
         request: AppendDeadLetters,
     ) -> Result<(), String> {
         let append_and_wait = async {
-            let partition =
-                self.topic(TopicRef::Id(request.topic))?.leader_partition(request.partition)?;
+            let partition = self
+                .topic(TopicRef::Id(request.topic))?
+                .leader_partition(request.partition)?;
             let search_from = match request.duplicate_search {
                 DuplicateSearch::Since(offset) => Offset(offset),
                 DuplicateSearch::Recent => partition.high_watermark() - DUPLICATE_SEARCH_OFFSETS,
@@ -220,6 +256,8 @@ fn dead_letter_identity(dead_letter: &Record<'_>) -> Vec<u8> {
         b"__dlq.errors.offset",
         records::id::ORIGINAL_ID_HEADER.as_bytes(),
     ];
-    let headers = dead_letter.headers.filter(|(name, _)| IDENTITY_HEADERS.contains(name));
+    let headers = dead_letter
+        .headers
+        .filter(|(name, _)| IDENTITY_HEADERS.contains(name));
     Vec::from_iter(headers.map(|(_, value)| value.unwrap_or_default())).join(&0)
 }

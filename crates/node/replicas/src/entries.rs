@@ -46,7 +46,10 @@ impl Entry {
     /// Key, value and headers.
     #[must_use]
     pub fn record(&self) -> Record<'_> {
-        Records::new(&self.bytes, 1).next().and_then(Result::ok).unwrap_or_default()
+        Records::new(&self.bytes, 1)
+            .next()
+            .and_then(Result::ok)
+            .unwrap_or_default()
     }
 }
 
@@ -65,13 +68,17 @@ impl RecordWindow {
     /// A window without records that starts at `from`.
     #[must_use]
     pub fn empty_at(from: Offset) -> RecordWindow {
-        RecordWindow { offsets: from..from, ..RecordWindow::default() }
+        RecordWindow {
+            offsets: from..from,
+            ..RecordWindow::default()
+        }
     }
 
     /// The first record at or after an offset.
     #[must_use]
     pub fn first_at_or_after(&self, offset: Offset) -> Option<&Entry> {
-        self.entries.get(self.entries.partition_point(|entry| entry.offset < offset))
+        self.entries
+            .get(self.entries.partition_point(|entry| entry.offset < offset))
     }
 
     /// Decodes `batch`, and adds its records at or after the end of this window. Stops early when the window is full. `buffer` contains the batch, so that uncompressed records can share its memory.
@@ -97,7 +104,11 @@ impl RecordWindow {
             if offset >= self.offsets.end {
                 let timestamp = record.timestamp(&batch.header);
                 let bytes = record_bytes.slice(position..end);
-                self.entries.push(Entry { offset, timestamp, bytes });
+                self.entries.push(Entry {
+                    offset,
+                    timestamp,
+                    bytes,
+                });
                 self.offsets.end = offset.next();
                 self.retained_bytes += size_of::<Entry>();
             }
@@ -119,7 +130,8 @@ impl Replicas {
         from: Offset,
         isolation: Isolation,
     ) -> Result<RecordWindow, PartitionReadError> {
-        self.read_entries_with_timeout(partition, from, isolation, DOWNLOAD_TIMEOUT).await
+        self.read_entries_with_timeout(partition, from, isolation, DOWNLOAD_TIMEOUT)
+            .await
     }
 
     /// Like [`Replicas::read_entries`], but does not wait for a download from tiered storage. For a consumer that already holds records, which must not be delayed.
@@ -130,7 +142,8 @@ impl Replicas {
         from: Offset,
         isolation: Isolation,
     ) -> Result<RecordWindow, PartitionReadError> {
-        self.read_entries_with_timeout(partition, from, isolation, Duration::ZERO).await
+        self.read_entries_with_timeout(partition, from, isolation, Duration::ZERO)
+            .await
     }
 
     /// Reads some decoded records from `from` on: from memory if possible, else on a thread that may wait for the disk. Waits up to `download_timeout` for tiered storage. Skips damaged records that no replica can repair.
@@ -155,7 +168,9 @@ impl Replicas {
         };
         match result {
             Err(error @ PartitionReadError::Damaged(_)) => {
-                Box::pin(self.skip_lost_records(partition, from)).await?.ok_or(error)
+                Box::pin(self.skip_lost_records(partition, from))
+                    .await?
+                    .ok_or(error)
             }
             other => other,
         }
@@ -173,7 +188,10 @@ impl Replicas {
             // Only durable records count as damaged, and only a failed read makes their segment a suspect.
             let _ = log.sync();
             let _ = log.read(from, log.log_end(), 1);
-            replica.storage().dir.scrub_suspect_segments(&log::Unthrottled);
+            replica
+                .storage()
+                .dir
+                .scrub_suspect_segments(&log::Unthrottled);
             log.damaged_ranges()
                 .into_iter()
                 .find(|damage| (damage.start_offset..damage.end_offset).contains(&from))
@@ -189,9 +207,14 @@ impl Replicas {
         };
         let id = partition.id();
         let end = damage.end_offset.min(partition.high_watermark());
-        self.repair_stats.skipped_offsets.fetch_add((end - from).unsigned_abs(), Ordering::Relaxed);
+        self.repair_stats
+            .skipped_offsets
+            .fetch_add((end - from).unsigned_abs(), Ordering::Relaxed);
         tracing::warn!(topic = %id.topic, partition = id.index, %from, %end, "a reader passes over damaged records");
-        Ok(Some(RecordWindow { offsets: from..end, ..RecordWindow::default() }))
+        Ok(Some(RecordWindow {
+            offsets: from..end,
+            ..RecordWindow::default()
+        }))
     }
 }
 
@@ -213,16 +236,24 @@ fn read_window(
         isolation,
     ) {
         Err(PartitionReadError::OutOfRange { start, .. }) if from < start => {
-            return Ok(RecordWindow { offsets: from..start, ..RecordWindow::default() });
+            return Ok(RecordWindow {
+                offsets: from..start,
+                ..RecordWindow::default()
+            });
         }
         other => other?,
     };
 
     // `is_aborted` does a binary search.
-    fetched.aborted.sort_unstable_by_key(|aborted| (aborted.producer_id, aborted.marker_offset));
+    fetched
+        .aborted
+        .sort_unstable_by_key(|aborted| (aborted.producer_id, aborted.marker_offset));
     let mut window = RecordWindow::empty_at(from);
     let Some(region) = fetched.slice.regions.first() else {
-        return Ok(RecordWindow { offsets: from..fetched.slice.next_offset.max(from), ..window });
+        return Ok(RecordWindow {
+            offsets: from..fetched.slice.next_offset.max(from),
+            ..window
+        });
     };
 
     let batch_bytes = load_region(region, wait)?;
@@ -241,8 +272,9 @@ fn read_window(
                 if batch.header.attributes.is_control()
                     || is_aborted(&batch.header, &fetched.aborted) =>
             {
-                let skipped =
-                    batch.check_crc().map(|()| window.offsets.end = batch.header.next_offset());
+                let skipped = batch
+                    .check_crc()
+                    .map(|()| window.offsets.end = batch.header.next_offset());
                 skipped.map_err(Into::into)
             }
             // Decompression takes too long for a thread that serves connections.

@@ -37,7 +37,9 @@ pub async fn run(replicas: Weak<Replicas>, interval_changed: Arc<Notify>) {
     let mut timers = BTreeMap::new();
     let mut has_changed = true;
     loop {
-        let Some(replicas) = replicas.upgrade() else { return };
+        let Some(replicas) = replicas.upgrade() else {
+            return;
+        };
         let now = replicas.node.env.clock.monotonic();
         if has_changed {
             update_flush_timers(&replicas.topics.topics(), &mut timers, now);
@@ -48,7 +50,9 @@ pub async fn run(replicas: Weak<Replicas>, interval_changed: Arc<Notify>) {
         drop(replicas);
         has_changed = match time_to_next_flush {
             Some(time_to_next_flush) => {
-                env::clock::timeout(time_to_next_flush, interval_changed.notified()).await.is_some()
+                env::clock::timeout(time_to_next_flush, interval_changed.notified())
+                    .await
+                    .is_some()
             }
             None => {
                 interval_changed.notified().await;
@@ -65,9 +69,20 @@ fn update_flush_timers(
     now: Duration,
 ) {
     let old_timers = std::mem::take(timers);
-    for topic in topics.iter().filter(|topic| flush_interval(&topic.config()).is_some()) {
-        let last_flush = old_timers.get(&topic.id).map_or(now, |timer| timer.last_flush);
-        timers.insert(topic.id, FlushTimer { topic: Arc::downgrade(topic), last_flush });
+    for topic in topics
+        .iter()
+        .filter(|topic| flush_interval(&topic.config()).is_some())
+    {
+        let last_flush = old_timers
+            .get(&topic.id)
+            .map_or(now, |timer| timer.last_flush);
+        timers.insert(
+            topic.id,
+            FlushTimer {
+                topic: Arc::downgrade(topic),
+                last_flush,
+            },
+        );
     }
 }
 
@@ -76,8 +91,12 @@ fn flush_due_topics(timers: &mut BTreeMap<TopicId, FlushTimer>, now: Duration) -
     let mut shortest_wait: Option<Duration> = None;
     for FlushTimer { topic, last_flush } in timers.values_mut() {
         // The topic may have been deleted.
-        let Some(topic) = topic.upgrade() else { continue };
-        let Some(interval) = flush_interval(&topic.config()) else { continue };
+        let Some(topic) = topic.upgrade() else {
+            continue;
+        };
+        let Some(interval) = flush_interval(&topic.config()) else {
+            continue;
+        };
         if now.saturating_sub(*last_flush) >= interval {
             *last_flush = now;
             for partition in topic.local_partitions() {
@@ -119,8 +138,12 @@ mod tests {
     #[test]
     fn only_topics_with_the_setting_are_looked_at_each_in_its_interval() {
         let ms = Duration::from_millis;
-        let topics =
-            vec![topic(1, None), topic(2, Some(100)), topic(3, Some(250)), topic(4, Some(0))];
+        let topics = vec![
+            topic(1, None),
+            topic(2, Some(100)),
+            topic(3, Some(250)),
+            topic(4, Some(0)),
+        ];
         let mut flushed = BTreeMap::new();
         update_flush_timers(&topics, &mut flushed, ms(1000));
         assert_eq!(flushed.len(), 2);
@@ -141,6 +164,10 @@ mod tests {
             "of the one that has 100"
         );
         drop(topics);
-        assert_eq!(flush_due_topics(&mut flushed, ms(1300)), None, "they are deleted");
+        assert_eq!(
+            flush_due_topics(&mut flushed, ms(1300)),
+            None,
+            "they are deleted"
+        );
     }
 }

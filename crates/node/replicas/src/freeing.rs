@@ -32,13 +32,19 @@ impl Replicas {
             topic: id.topic_id,
             partition: id.index,
             leader_epoch: epoch.0,
-            needed: needed.iter().map(|range| (range.start.0, range.end.0)).collect(),
+            needed: needed
+                .iter()
+                .map(|range| (range.start.0, range.end.0))
+                .collect(),
             limit: limit.0,
         };
         let image = self.node.image();
-        let partition_image =
-            image.topic_by_id(id.topic_id).and_then(|topic| topic.partition(id.index));
-        let Some(partition_image) = partition_image else { return false };
+        let partition_image = image
+            .topic_by_id(id.topic_id)
+            .and_then(|topic| topic.partition(id.index));
+        let Some(partition_image) = partition_image else {
+            return false;
+        };
 
         let calls = partition_image
             .isr
@@ -46,14 +52,19 @@ impl Replicas {
             .map(|node| self.node.link().call(*node, &request, FREE_REQUEST_TIMEOUT));
         let responses = join_all(Vec::from_iter(calls)).await;
         partition_image.is_fully_in_sync()
-            && responses.into_iter().all(|response| response.unwrap_or(false))
+            && responses
+                .into_iter()
+                .all(|response| response.unwrap_or(false))
     }
 
     /// Handles a leader's [`FreeRecords`] request by queueing it for the background task, in place of an older one for that partition. Returns false if the request does not match this node's replica.
     pub(crate) fn handle_free_records(&self, request: FreeRecords) -> bool {
         let is_accepted = self.replica_to_free(&request).is_some();
         if is_accepted {
-            self.free_requests.requests.lock().insert((request.topic, request.partition), request);
+            self.free_requests
+                .requests
+                .lock()
+                .insert((request.topic, request.partition), request);
             self.free_requests.has_requests.notify_one();
         }
         is_accepted
@@ -61,7 +72,10 @@ impl Replicas {
 
     /// The replica that a request names, if it has the request's leader epoch and has committed the records below the limit. Its records are then those that the leader has judged.
     fn replica_to_free(&self, request: &FreeRecords) -> Option<Arc<Partition>> {
-        let replica = self.topics.topic(TopicRef::Id(request.topic))?.replica(request.partition)?;
+        let replica = self
+            .topics
+            .topic(TopicRef::Id(request.topic))?
+            .replica(request.partition)?;
         let is_current = replica.leader_epoch().0 == request.leader_epoch;
         (is_current && replica.high_watermark().0 >= request.limit).then_some(replica)
     }
@@ -80,13 +94,21 @@ impl Replicas {
 
     /// Removes the records below the request's limit that are outside its needed ranges from the local replica, at the log cleaner's rate. Only logs a failure, because the replica then merely keeps more. It blocks.
     fn free_records(&self, request: &FreeRecords) {
-        let Some(replica) = self.replica_to_free(request) else { return };
+        let Some(replica) = self.replica_to_free(request) else {
+            return;
+        };
         let ranges = request.needed.iter().filter(|(start, end)| start < end);
-        let needed = ranges.map(|(start, end)| Offset(*start)..Offset(*end)).collect();
+        let needed = ranges
+            .map(|(start, end)| Offset(*start)..Offset(*end))
+            .collect();
         let bytes_per_second = self.node.config().log_cleaner_io_max_bytes_per_second;
         let stop = &self.cleaners.state.stop;
-        let throttle =
-            Throttle::new(stop, &self.node.env, &replica.storage().dir, bytes_per_second);
+        let throttle = Throttle::new(
+            stop,
+            &self.node.env,
+            &replica.storage().dir,
+            bytes_per_second,
+        );
 
         let log = replica.log().map_err(CompactionError::from);
         let id = replica.id();

@@ -30,9 +30,9 @@ impl KeyIndexer {
         let supervisor = &replicas.node.env.supervisor;
         let stop = self.stop.clone();
         let replicas = Arc::downgrade(replicas);
-        match supervisor
-            .spawn_thread("key-index".to_owned(), move || run_indexer_thread(&stop, &replicas))
-        {
+        match supervisor.spawn_thread("key-index".to_owned(), move || {
+            run_indexer_thread(&stop, &replicas)
+        }) {
             Ok(thread) => *self.thread.lock() = Some(thread),
             Err(error) => tracing::error!(%error, "keys are not indexed; restart the broker"),
         }
@@ -52,7 +52,10 @@ impl KeyIndexer {
 pub(crate) fn needs_key_indexing(partition: &Partition) -> bool {
     let id = partition.id();
     let is_indexed = partition.config().key_index.is_some();
-    partition.storage().dir.needs_key_indexing(&id.topic, id.topic_id.0, id.index, is_indexed)
+    partition
+        .storage()
+        .dir
+        .needs_key_indexing(&id.topic, id.topic_id.0, id.index, is_indexed)
 }
 
 /// The key indexer's loop: updates the key indexes of the open logs until it is stopped. Pauses between two passes unless a log has more to do.
@@ -61,19 +64,27 @@ fn run_indexer_thread(stop: &StopSignal, replicas: &Weak<Replicas>) {
     let mut pause = INDEXING_INTERVAL;
     let mut is_first_pass = true;
     while stop.sleep_unless_stopped(pause) {
-        let Some(replicas) = replicas.upgrade() else { return };
+        let Some(replicas) = replicas.upgrade() else {
+            return;
+        };
         if is_first_pass {
             is_first_pass = false;
             open_unindexed_logs(stop, &replicas);
         }
-        pause = if index_open_logs(stop, &replicas) { Duration::ZERO } else { INDEXING_INTERVAL };
+        pause = if index_open_logs(stop, &replicas) {
+            Duration::ZERO
+        } else {
+            INDEXING_INTERVAL
+        };
     }
 }
 
 /// Opens the logs whose key index the last process has left unfinished.
 fn open_unindexed_logs(stop: &StopSignal, replicas: &Replicas) {
     let topics = replicas.topics.topics();
-    let indexed_topics = topics.iter().filter(|topic| topic.config().log.key_index.is_some());
+    let indexed_topics = topics
+        .iter()
+        .filter(|topic| topic.config().log.key_index.is_some());
     let partitions = indexed_topics.flat_map(|topic| topic.local_partitions());
     for partition in partitions
         .take_while(|_| stop.sleep_unless_stopped(Duration::ZERO))
@@ -89,8 +100,10 @@ fn index_open_logs(stop: &StopSignal, replicas: &Replicas) -> bool {
     let mut has_more = false;
     for dir in replicas.log_dirs.dirs() {
         let throttle = Throttle::new(stop, &replicas.node.env, dir, UNLIMITED_RATE);
-        for log in
-            dir.open_logs().into_iter().take_while(|_| stop.sleep_unless_stopped(Duration::ZERO))
+        for log in dir
+            .open_logs()
+            .into_iter()
+            .take_while(|_| stop.sleep_unless_stopped(Duration::ZERO))
         {
             match log.index_keys(&throttle) {
                 Ok(log_has_more) => has_more |= log_has_more,

@@ -28,15 +28,25 @@ pub async fn run(replicas: Arc<Replicas>) {
     let check_requested = &replicas.replicator.context.follower_starts_late;
     loop {
         // The sender lives as long as `replicas`.
-        let _ = applied.wait_for(|_| !node.quorum.is_alone()).await.map(drop);
+        let _ = applied
+            .wait_for(|_| !node.quorum.is_alone())
+            .await
+            .map(drop);
         // The grace period lets the new leader of a queue's topic repeat the deletions that its predecessor has made, after which the follower no longer starts later.
         let grace_period = Duration::from_millis(node.config().replica_lag_time_max_ms);
-        env::clock::timeout(CHECK_INTERVAL_MAX.min(grace_period / 2), check_requested.notified())
-            .await;
+        env::clock::timeout(
+            CHECK_INTERVAL_MAX.min(grace_period / 2),
+            check_requested.notified(),
+        )
+        .await;
 
         let now = node.env.clock.monotonic();
         let mut previously_seen = std::mem::take(&mut first_seen);
-        for partition in replicas.topics.topics().iter().flat_map(|topic| topic.local_partitions())
+        for partition in replicas
+            .topics
+            .topics()
+            .iter()
+            .flat_map(|topic| topic.local_partitions())
         {
             for (follower, follower_start, is_kept_out_of_isr) in
                 partition.followers_with_later_log_start()
@@ -45,8 +55,9 @@ pub async fn run(replicas: Arc<Replicas>) {
                 let mut seen_at: Duration = previously_seen.remove(&key).unwrap_or(now);
                 let is_due = now >= seen_at + grace_period;
                 if is_due || is_kept_out_of_isr {
-                    let lacks_records =
-                        replicas.lacks_retained_records(&partition, follower_start).await;
+                    let lacks_records = replicas
+                        .lacks_retained_records(&partition, follower_start)
+                        .await;
                     let must_leave_isr =
                         lacks_records && replicas.can_remove_from_isr(&partition, follower);
                     partition.set_starts_late(follower, must_leave_isr);
@@ -83,7 +94,9 @@ impl Replicas {
         let leader = partition.clone();
         !partition.is_reassigning()
             && matches!(
-                self.cold_reads.run(move || retains_records_below(&leader, follower_start)).await,
+                self.cold_reads
+                    .run(move || retains_records_below(&leader, follower_start))
+                    .await,
                 Ok(Ok(true))
             )
     }
@@ -92,14 +105,21 @@ impl Replicas {
     fn can_remove_from_isr(&self, partition: &Partition, follower: NodeId) -> bool {
         let image = self.node.image();
         let id = partition.id();
-        image.topic_by_id(id.topic_id).and_then(|topic| topic.partition(id.index)).is_some_and(
-            |partition_image| {
-                let others_in_sync =
-                    partition_image.isr.iter().filter(|other| **other != follower).count();
+        image
+            .topic_by_id(id.topic_id)
+            .and_then(|topic| topic.partition(id.index))
+            .is_some_and(|partition_image| {
+                let others_in_sync = partition_image
+                    .isr
+                    .iter()
+                    .filter(|other| **other != follower)
+                    .count();
                 others_in_sync
-                    >= partition.min_in_sync().max(2).min(partition_image.replicas.len() - 1)
-            },
-        )
+                    >= partition
+                        .min_in_sync()
+                        .max(2)
+                        .min(partition_image.replicas.len() - 1)
+            })
     }
 
     /// Reports the replica of the follower `node`, whose log begins too late at `start`, to the controller as damaged, so that it copies the partition from scratch. First verifies that this node's replica is intact, because the follower will delete its own.
@@ -109,7 +129,11 @@ impl Replicas {
         node: NodeId,
         start: Offset,
     ) {
-        let PartitionId { topic_id: topic, index, .. } = partition.id().clone();
+        let PartitionId {
+            topic_id: topic,
+            index,
+            ..
+        } = partition.id().clone();
         let this_node = self.node.id;
         let image = self.node.image();
         let broker_epochs = image
@@ -146,7 +170,10 @@ impl Replicas {
 /// Whether the leader has a record below `start` on its disk that retention would keep, if it could delete single records instead of segments.
 fn retains_records_below(leader: &Arc<Partition>, start: Offset) -> Result<bool, LogError> {
     // Tiered storage has all records below `start`, so no replica needs them on its disk.
-    if leader.remote_log().is_some_and(|remote_log| remote_log.end >= start.0) {
+    if leader
+        .remote_log()
+        .is_some_and(|remote_log| remote_log.end >= start.0)
+    {
         return Ok(false);
     }
 
@@ -162,7 +189,9 @@ fn retains_records_below(leader: &Arc<Partition>, start: Offset) -> Result<bool,
         return Ok(false);
     }
 
-    let Some(retention_ms) = retention_ms else { return Ok(log.log_start() < start) };
+    let Some(retention_ms) = retention_ms else {
+        return Ok(log.log_start() < start);
+    };
     let oldest_retained_time =
         Timestamp(leader.now().0.saturating_sub_unsigned(retention_ms).max(0));
     Ok(log

@@ -72,7 +72,11 @@ struct InspectedDir {
 
 impl InspectedDir {
     fn id(&self) -> Option<Uuid> {
-        self.identity.as_ref().ok()?.as_ref().map(|identity| identity.directory_id)
+        self.identity
+            .as_ref()
+            .ok()?
+            .as_ref()
+            .map(|identity| identity.directory_id)
     }
 }
 
@@ -94,18 +98,26 @@ impl ClaimedLogDirs {
         let mut inspected: Vec<InspectedDir> = Vec::new();
         for path in &config.log_dirs {
             let path = absolute(path);
-            let dir = InspectedDir { identity: LogDirClaim::peek_identity(disk, &path), path };
+            let dir = InspectedDir {
+                identity: LogDirClaim::peek_identity(disk, &path),
+                path,
+            };
             let has_same_id =
                 |other: &&InspectedDir| other.id().is_some() && other.id() == dir.id();
             if let Some(first) = inspected.iter().find(has_same_id) {
                 let first = first.path.clone();
-                return Err(StartError::SameLogDir { first, second: dir.path });
+                return Err(StartError::SameLogDir {
+                    first,
+                    second: dir.path,
+                });
             }
             inspected.push(dir);
         }
 
         let metadata_identity = LogDirClaim::peek_identity(disk, &metadata_dir)?;
-        let cluster_id = metadata_identity.as_ref().map(|identity| identity.cluster_id.as_str());
+        let cluster_id = metadata_identity
+            .as_ref()
+            .map(|identity| identity.cluster_id.as_str());
         for dir in &inspected {
             if let Ok(Some(identity)) = &dir.identity {
                 identity.check(&dir.path, config.node_id, cluster_id)?;
@@ -126,15 +138,25 @@ impl ClaimedLogDirs {
             let mut used_dirs = other_dirs.filter(|dir| dir.id().is_some());
             if let Some(other) = used_dirs.next() {
                 let other = other.path.clone();
-                return Err(StartError::MetadataMissing { metadata: metadata_dir, other });
+                return Err(StartError::MetadataMissing {
+                    metadata: metadata_dir,
+                    other,
+                });
             }
         }
 
         // The configured cluster id counts only for a directory that has no identity yet.
-        let new_cluster_id =
-            if metadata_identity.is_none() { config.cluster_id.as_deref() } else { None };
+        let new_cluster_id = if metadata_identity.is_none() {
+            config.cluster_id.as_deref()
+        } else {
+            None
+        };
         let claim = LogDirClaim::acquire(env, &metadata_dir, config.node_id, new_cluster_id, None)?;
-        Ok(ClaimedLogDirs { inspected, metadata_dir, claim })
+        Ok(ClaimedLogDirs {
+            inspected,
+            metadata_dir,
+            claim,
+        })
     }
 
     /// The id of the cluster that the metadata belongs to.
@@ -153,7 +175,11 @@ impl ClaimedLogDirs {
         loss: Option<&DataLossReport>,
     ) -> Result<(LogDirs, NodeDirectories), StartError> {
         let has_lost_everything = loss == Some(&DataLossReport::Everything);
-        let ClaimedLogDirs { inspected, metadata_dir, claim } = self;
+        let ClaimedLogDirs {
+            inspected,
+            metadata_dir,
+            claim,
+        } = self;
         let mut registered = image.directories(node).to_vec();
         let cluster_id = claim.identity.cluster_id.clone();
         let metadata_dir_id = claim.identity.directory_id;
@@ -211,7 +237,11 @@ impl ClaimedLogDirs {
                 Err(error) if is_configuration_error(&error) => return Err(error.into()),
                 Err(error) => {
                     let reason = error.to_string();
-                    offline.push(OfflineLogDir { id: registered_id, path, reason });
+                    offline.push(OfflineLogDir {
+                        id: registered_id,
+                        path,
+                        reason,
+                    });
                     first_error = first_error.or(Some(error));
                 }
             }
@@ -231,14 +261,19 @@ impl ClaimedLogDirs {
             metadata_dir_id,
             legacy_home_id,
         );
-        let home_id = all_dirs.first().map(|directory| directory.id).unwrap_or_default();
+        let home_id = all_dirs
+            .first()
+            .map(|directory| directory.id)
+            .unwrap_or_default();
         for dir in &online {
             // The directories divide the process's limit on open files among themselves.
             dir.set_log_dir_count(online.len());
         }
 
-        let online =
-            online.into_iter().map(|dir| start_storage(node, dir)).collect::<Result<_, _>>()?;
+        let online = online
+            .into_iter()
+            .map(|dir| start_storage(node, dir))
+            .collect::<Result<_, _>>()?;
         let log_dirs = LogDirs {
             node,
             home_id,
@@ -248,7 +283,13 @@ impl ClaimedLogDirs {
             metadata_claim: Mutex::new(claim),
         };
         log_dirs.log_offline_dirs(image);
-        Ok((log_dirs, NodeDirectories { all: all_dirs, replaced }))
+        Ok((
+            log_dirs,
+            NodeDirectories {
+                all: all_dirs,
+                replaced,
+            },
+        ))
     }
 }
 
@@ -270,7 +311,10 @@ fn directories_to_register(
     for (index, directory) in registered.iter().enumerate() {
         let Directory { id, .. } = *directory;
         match find_online(id) {
-            Some(dir) => directories.push(Directory { id, path: path_of(dir) }),
+            Some(dir) => directories.push(Directory {
+                id,
+                path: path_of(dir),
+            }),
             None => {
                 let is_offline = offline.iter().any(|missing| missing.id == Some(id));
                 let is_empty =
@@ -299,19 +343,28 @@ fn directories_to_register(
     {
         // The metadata comes from a version that supported only one directory, and that directory is
         // missing.
-        directories.push(Directory { id: metadata_dir_id, path: String::new() });
+        directories.push(Directory {
+            id: metadata_dir_id,
+            path: String::new(),
+        });
     }
 
     if directories.is_empty()
         && let Some(home) = find_online(metadata_dir_id).or(online.first())
     {
-        directories.push(Directory { id: home.identity().directory_id, path: path_of(home) });
+        directories.push(Directory {
+            id: home.identity().directory_id,
+            path: path_of(home),
+        });
     }
 
     for dir in online {
         let id = dir.identity().directory_id;
         if directories.iter().all(|directory| directory.id != id) {
-            directories.push(Directory { id, path: path_of(dir) });
+            directories.push(Directory {
+                id,
+                path: path_of(dir),
+            });
         }
     }
     directories
@@ -329,10 +382,12 @@ fn count_partitions_in_dir(
         let on_node =
             indexed_partitions.filter(|(_, partition)| partition.replicas.contains(&node));
         let in_directory =
-            on_node.filter(|(partition_index, _)| match topic.directory(*partition_index, node) {
-                Some(id) => id == directory,
-                None => home == Some(directory),
-            });
+            on_node.filter(
+                |(partition_index, _)| match topic.directory(*partition_index, node) {
+                    Some(id) => id == directory,
+                    None => home == Some(directory),
+                },
+            );
         in_directory.count()
     };
     image.topics().map(count_in_topic).sum()
@@ -395,8 +450,12 @@ impl LogDirs {
         topic: &TopicImage,
         partition: i32,
     ) -> Option<&Arc<Storage>> {
-        let id = topic.directory(partition, self.node).unwrap_or(self.home_id);
-        self.online.iter().find(|storage| storage.dir.identity().directory_id == id)
+        let id = topic
+            .directory(partition, self.node)
+            .unwrap_or(self.home_id);
+        self.online
+            .iter()
+            .find(|storage| storage.dir.identity().directory_id == id)
     }
 
     /// The state of a partition's replica on this node.
@@ -434,14 +493,22 @@ impl LogDirs {
                 u64::try_from(partition_count).unwrap_or(u64::MAX),
             )
         };
-        let mut loads: Vec<_> = self.online.iter().filter(has_free_space).map(load_of).collect();
+        let mut loads: Vec<_> = self
+            .online
+            .iter()
+            .filter(has_free_space)
+            .map(load_of)
+            .collect();
         if loads.is_empty() {
             loads = self.online.iter().filter(is_working).map(load_of).collect();
         }
         if loads.is_empty() {
             loads = self.online.iter().map(load_of).collect();
         }
-        Some(DirectoryLoads { node: self.node, loads })
+        Some(DirectoryLoads {
+            node: self.node,
+            loads,
+        })
     }
 
     /// Finds the log directories that were restored from an old copy: the broker epoch saved in them is below the one that `last_epochs` has for their last use. The metadata directory cannot tell by itself that another disk was restored.
@@ -467,13 +534,15 @@ impl LogDirs {
     /// Saves the broker epoch `epoch` in each log directory other than the one with the metadata, so that an old copy of it can be recognized. Returns the directories for which that succeeded.
     pub(crate) fn save_broker_epoch(&self, epoch: i64) -> impl Iterator<Item = (Uuid, i64)> {
         self.dirs_without_metadata().filter_map(move |dir| {
-            dir.save_high_watermarks(|saved| saved.broker_epoch = Some(epoch)).ok()?;
+            dir.save_high_watermarks(|saved| saved.broker_epoch = Some(epoch))
+                .ok()?;
             Some((dir.identity().directory_id, epoch))
         })
     }
 
     fn dirs_without_metadata(&self) -> impl Iterator<Item = &Arc<LogDir>> {
-        self.dirs().filter(|dir| dir.identity().directory_id != self.metadata_dir_id)
+        self.dirs()
+            .filter(|dir| dir.identity().directory_id != self.metadata_dir_id)
     }
 
     /// Releases the metadata directory, so that another process can use it.
@@ -484,9 +553,9 @@ impl LogDirs {
     /// Logs an error for each log directory that could not be opened, with the number of its partitions.
     fn log_offline_dirs(&self, image: &Image) {
         for dir in &self.offline {
-            let partitions = dir
-                .id
-                .map_or(0, |id| count_partitions_in_dir(image, self.node, id, Some(self.home_id)));
+            let partitions = dir.id.map_or(0, |id| {
+                count_partitions_in_dir(image, self.node, id, Some(self.home_id))
+            });
             tracing::error!(
                 dir = %dir.path.display(), partitions, reason = %dir.reason,
                 "a log directory is offline, and so are its partitions; all others are served. \

@@ -125,10 +125,19 @@ impl LogDirMoves {
         partition_index: i32,
         path: &Path,
     ) -> Result<(), LogDirMoveError> {
-        let Some(target) =
-            self.replicas.log_dirs.online().iter().find(|storage| storage.dir.path() == path)
+        let Some(target) = self
+            .replicas
+            .log_dirs
+            .online()
+            .iter()
+            .find(|storage| storage.dir.path() == path)
         else {
-            let is_offline = self.replicas.log_dirs.offline().iter().any(|dir| dir.path == path);
+            let is_offline = self
+                .replicas
+                .log_dirs
+                .offline()
+                .iter()
+                .any(|dir| dir.path == path);
             return Err(if is_offline {
                 LogDirMoveError::Storage
             } else {
@@ -151,7 +160,10 @@ impl LogDirMoves {
         }
 
         let mut pending = self.pending.lock();
-        if pending.get(replica.id()).is_none_or(|existing| !Arc::ptr_eq(&existing.target, target)) {
+        if pending
+            .get(replica.id())
+            .is_none_or(|existing| !Arc::ptr_eq(&existing.target, target))
+        {
             // Queue the move even if the replica is in the target now, because it may be too late to cancel its move away from there.
             let new_move = LogDirMove {
                 target: target.clone(),
@@ -228,7 +240,9 @@ impl LogDirMoves {
                 content.lines().filter_map(|line| line.split_once(' '))
             {
                 let topic = topic_id.parse().ok().and_then(|topic_id| {
-                    self.replicas.topics.topic(TopicRef::Id(metadata::TopicId(topic_id)))
+                    self.replicas
+                        .topics
+                        .topic(TopicRef::Id(metadata::TopicId(topic_id)))
                 });
                 if let Some((topic, partition_index)) = topic.zip(partition_index.parse().ok())
                     && let Err(error) = self.move_replica(&topic.name, partition_index, dir.path())
@@ -244,8 +258,11 @@ impl LogDirMoves {
     pub async fn run(self: Arc<LogDirMoves>) {
         loop {
             self.save().await;
-            let next_move =
-                self.pending.lock().first_key_value().map(|(id, job)| (id.clone(), job.clone()));
+            let next_move = self
+                .pending
+                .lock()
+                .first_key_value()
+                .map(|(id, job)| (id.clone(), job.clone()));
             let Some((id, job)) = next_move else {
                 self.move_added.notified().await;
                 continue;
@@ -259,12 +276,17 @@ impl LogDirMoves {
                 self.replicas.purge_deleted_files();
             }
             // A newer move of the same replica stays.
-            self.pending.lock().retain(|_, other| !Arc::ptr_eq(other, &job));
+            self.pending
+                .lock()
+                .retain(|_, other| !Arc::ptr_eq(other, &job));
         }
     }
 
     fn local_replica(&self, id: &PartitionId) -> Option<Arc<Partition>> {
-        self.replicas.topics.topic(TopicRef::Id(id.topic_id))?.replica(id.index)
+        self.replicas
+            .topics
+            .topic(TopicRef::Id(id.topic_id))?
+            .replica(id.index)
     }
 
     /// Copies a replica to the target log directory of `job`. Then records in the metadata where to reopen it: in the target, or after a failure in its old directory.
@@ -278,7 +300,11 @@ impl LogDirMoves {
         let job_to_copy = job.clone();
         let copy_result =
             env::blocking(move || moves.copy_replica(&replica_to_copy, &job_to_copy)).await;
-        let PartitionId { topic, index: partition, .. } = replica.id();
+        let PartitionId {
+            topic,
+            index: partition,
+            ..
+        } = replica.id();
         let to = job.target.dir.path().display().to_string();
 
         match &copy_result {
@@ -290,8 +316,11 @@ impl LogDirMoves {
             }
         }
 
-        let storage =
-            if matches!(copy_result, Ok(Ok(()))) { &job.target } else { replica.storage() };
+        let storage = if matches!(copy_result, Ok(Ok(()))) {
+            &job.target
+        } else {
+            replica.storage()
+        };
         // Retry until the change is applied. A request without a response may still take effect, so it cannot be abandoned.
         while let Some(change) = self.directory_change(replica, storage) {
             let outcome = self.node.submit(Operation::ChangeDirectory(change)).await;
@@ -316,7 +345,10 @@ impl LogDirMoves {
         Some(DirectoryChange {
             topic: id.topic_id,
             partition: id.index,
-            partition_epoch: image.topic_by_id(id.topic_id)?.partition(id.index)?.partition_epoch,
+            partition_epoch: image
+                .topic_by_id(id.topic_id)?
+                .partition(id.index)?
+                .partition_epoch,
             node: self.node.id,
             broker_epoch: image.broker(self.node.id).map_or(-1, |broker| broker.epoch),
             directory: storage.dir.identity().directory_id,
@@ -328,16 +360,28 @@ impl LogDirMoves {
         let _copy_guard = self.copy_lock.lock();
         let wait_unless_cancelled = |pause| {
             let should_continue = job.cancel.sleep_unless_stopped(pause) && !replica.is_stopped();
-            if should_continue { Ok(()) } else { Err(LogError::Closed) }
+            if should_continue {
+                Ok(())
+            } else {
+                Err(LogError::Closed)
+            }
         };
         wait_unless_cancelled(Duration::ZERO)?;
 
         let id = replica.id();
         let source = &replica.storage().dir;
         let target = &job.target.dir;
-        let throttle =
-            Mutex::new(Throttle::new(&job.cancel, &self.node.env, source, UNLIMITED_RATE));
-        let move_throttle = MoveThrottle { node: &self.node, replica, throttle };
+        let throttle = Mutex::new(Throttle::new(
+            &job.cancel,
+            &self.node.env,
+            source,
+            UNLIMITED_RATE,
+        ));
+        let move_throttle = MoveThrottle {
+            node: &self.node,
+            replica,
+            throttle,
+        };
 
         let mut transfer = PartitionTransfer::begin(target, &id.topic, id.topic_id.0, id.index)?;
         loop {

@@ -21,13 +21,19 @@ pub(crate) fn find_misrouted_record(
     decompressed_bytes_max: usize,
     bytes: &[u8],
 ) -> Option<RejectedRecord> {
-    let mapping = config.mqtt.mapping_rules().find(|rule| *rule.topic == *topic)?;
+    let mapping = config
+        .mqtt
+        .mapping_rules()
+        .find(|rule| *rule.topic == *topic)?;
     if !config.security.enforces_acls {
         return None;
     }
 
     // The mappings of other topics below this topic's prefix, each with the rest of its prefix.
-    let other_mappings = config.mqtt.mapping_rules().filter(|rule| rule.topic != mapping.topic);
+    let other_mappings = config
+        .mqtt
+        .mapping_rules()
+        .filter(|rule| rule.topic != mapping.topic);
     let nested_mappings = Vec::from_iter(
         other_mappings.filter_map(|rule| Some((rule.prefix.strip_prefix(&*mapping.prefix)?, rule))),
     );

@@ -135,7 +135,8 @@ impl Node {
     /// The settings in force for a group, or for one of its keyed queues.
     #[must_use]
     pub fn group_settings(&self, group: &str) -> Arc<GroupSettings> {
-        self.group_settings.for_group(coordinators::queue::keyed::group_of(group))
+        self.group_settings
+            .for_group(coordinators::queue::keyed::group_of(group))
     }
 
     /// Where a node listens for other nodes.
@@ -143,9 +144,12 @@ impl Node {
     pub fn address_of(&self, node: NodeId) -> Option<String> {
         let image = self.image();
         let endpoints = &image.broker(node)?.endpoints;
-        let inter_broker_endpoint =
-            endpoints.iter().find(|endpoint| endpoint.name == self.config_at_start.node_listener);
-        inter_broker_endpoint.or(endpoints.first()).map(endpoint_address)
+        let inter_broker_endpoint = endpoints
+            .iter()
+            .find(|endpoint| endpoint.name == self.config_at_start.node_listener);
+        inter_broker_endpoint
+            .or(endpoints.first())
+            .map(endpoint_address)
     }
 
     /// Allocates a producer id that was never used before.
@@ -164,21 +168,29 @@ impl Node {
         let duration_ms =
             duration.map(|duration| i64::try_from(duration.as_millis()).unwrap_or(i64::MAX));
         let until_ms = duration_ms.map(|duration_ms| now_ms.saturating_add(duration_ms));
-        let lease = Operation::Lease { name: name.to_owned(), holder, now_ms, until_ms };
+        let lease = Operation::Lease {
+            name: name.to_owned(),
+            holder,
+            now_ms,
+            until_ms,
+        };
         Ok(self.submit_update(lease).await?.is_ok())
     }
 
     /// Waits until all live nodes have the metadata that this one has.
     pub async fn wait_for_metadata_on_all_nodes(&self) {
-        self.broadcast_to_live_nodes(&AwaitMetadata(self.image().version())).await;
+        self.broadcast_to_live_nodes(&AwaitMetadata(self.image().version()))
+            .await;
     }
 
     /// Sends a request to all live nodes, and waits for their responses. Failures are ignored: a node that is too slow is about to be fenced.
     pub async fn broadcast_to_live_nodes<R: link::Request>(&self, request: &R) {
         let image = self.image();
         let live_nodes = image.brokers().filter(|node| !node.fenced);
-        let calls =
-            live_nodes.map(|node| self.link().call(node.id, request, crate::limits::SPREAD_WAIT));
+        let calls = live_nodes.map(|node| {
+            self.link()
+                .call(node.id, request, crate::limits::SPREAD_WAIT)
+        });
         futures_util::future::join_all(Vec::from_iter(calls)).await;
     }
 
@@ -192,7 +204,9 @@ impl Node {
             .await
             .map_err(|error| QuorumUnavailable(error.to_string()))?;
         if outcome == Outcome::LoginEnded {
-            return Err(QuorumUnavailable("the login of this request has ended".into()));
+            return Err(QuorumUnavailable(
+                "the login of this request has ended".into(),
+            ));
         }
         if !is_dry_run {
             self.wait_until_applied().await;
@@ -225,12 +239,21 @@ impl Node {
         }
 
         let is_propagating = is_new_pair
-            || self.acl_propagation_deadline.lock().is_some_and(|deadline| !deadline.has_passed());
-        let has_deny_acl =
-            |topic: &str| acls.covering(access::Resource::topic(topic)).any(|acl| !acl.allows);
+            || self
+                .acl_propagation_deadline
+                .lock()
+                .is_some_and(|deadline| !deadline.has_passed());
+        let has_deny_acl = |topic: &str| {
+            acls.covering(access::Resource::topic(topic))
+                .any(|acl| !acl.allows)
+        };
         let is_source_denied = || {
             has_deny_acl(source)
-                || acls.copy_sources().sources_of(source).into_iter().any(has_deny_acl)
+                || acls
+                    .copy_sources()
+                    .sources_of(source)
+                    .into_iter()
+                    .any(has_deny_acl)
         };
         if is_propagating && !self.quorum.is_alone() && is_source_denied() {
             env::clock::sleep(ACL_PROPAGATION_DELAY).await;
@@ -244,7 +267,8 @@ impl Node {
         pattern: &str,
         mode: Option<metadata::Mode>,
     ) -> Result<Result<(), metadata::ControllerError>, QuorumUnavailable> {
-        self.submit_update(Operation::DeclareService(pattern.to_owned(), mode)).await
+        self.submit_update(Operation::DeclareService(pattern.to_owned(), mode))
+            .await
     }
 
     /// Changes an application or a template of the notification service in the metadata. The inner error is the controller's rejection.
@@ -252,7 +276,8 @@ impl Node {
         &self,
         request: metadata::CatalogRequest,
     ) -> Result<Result<(), metadata::ControllerError>, QuorumUnavailable> {
-        self.submit_update(Operation::ChangeCatalog(Box::new(request))).await
+        self.submit_update(Operation::ChangeCatalog(Box::new(request)))
+            .await
     }
 
     /// Submits a metadata change that returns no value, and waits until this node has applied it. The outer error says that the quorum is unavailable, and the inner one that the controller has rejected the change.
@@ -272,7 +297,10 @@ impl Node {
         let version = self.quorum.image().version();
         let mut applied = self.applied_version.subscribe();
         let caught_up = applied.wait_for(|applied| *applied >= version);
-        if env::clock::timeout(APPLY_TIMEOUT, caught_up).await.is_none() {
+        if env::clock::timeout(APPLY_TIMEOUT, caught_up)
+            .await
+            .is_none()
+        {
             tracing::warn!(version, "still applying a metadata change");
         }
     }
@@ -303,7 +331,9 @@ impl SubmitMode {
     /// The mode that carries out an operation for the user with `login`, or without one for the broker itself.
     #[must_use]
     pub fn apply_for(login: Option<&access::Login>) -> SubmitMode {
-        login.cloned().map_or(SubmitMode::Apply, SubmitMode::ApplyAs)
+        login
+            .cloned()
+            .map_or(SubmitMode::Apply, SubmitMode::ApplyAs)
     }
 
     /// Wraps an operation so that the controller handles it in this mode.

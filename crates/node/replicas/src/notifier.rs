@@ -23,8 +23,12 @@ impl WorkerNotifier {
     pub fn start(env: &Env) -> WorkerNotifier {
         let (queue, receiver) = unbounded_channel();
         let results_sent = Arc::new(Event::new(&env.net));
-        env.supervisor.spawn(run_notifier(receiver, results_sent.clone()));
-        WorkerNotifier { queue, results_sent }
+        env.supervisor
+            .spawn(run_notifier(receiver, results_sent.clone()));
+        WorkerNotifier {
+            queue,
+            results_sent,
+        }
     }
 
     fn send(&self, results: Option<SyncResults>) {

@@ -101,7 +101,9 @@ impl Replicas {
             return Ok(end);
         }
 
-        let latest = self.find_offset(partition, OffsetSpec::Latest, Isolation::Committed).await?;
+        let latest = self
+            .find_offset(partition, OffsetSpec::Latest, Isolation::Committed)
+            .await?;
         Ok(latest.offset.unwrap_or_default())
     }
 
@@ -114,14 +116,18 @@ impl Replicas {
         isolation: Isolation,
     ) -> Result<TimedOffset, OffsetError> {
         let replica = partition.clone();
-        let local_result =
-            self.cold_reads.run(move || find_local_offset(&replica, spec, isolation)).await;
+        let local_result = self
+            .cold_reads
+            .run(move || find_local_offset(&replica, spec, isolation))
+            .await;
         let local_result = local_result.map_err(|_| PartitionError::Offline)??;
 
         // Read after the local search, so that records which left the disk during it are searched in the bucket.
         let local_start = partition.local_start();
         let remote_log = partition.remote_log();
-        let Some(remote_log) = remote_log else { return Ok(local_result) };
+        let Some(remote_log) = remote_log else {
+            return Ok(local_result);
+        };
         let remote_start = Offset(remote_log.start);
         let remote_max_timestamp = Timestamp(remote_log.max_timestamp);
         let time = match spec {
@@ -138,18 +144,22 @@ impl Replicas {
             .filter(|(time, _)| *time <= remote_max_timestamp && remote_start < local_start)
         {
             Some((time, manifest)) => {
-                self.downloads.offset_for_timestamp(manifest, remote_start..local_start, time).await
+                self.downloads
+                    .offset_for_timestamp(manifest, remote_start..local_start, time)
+                    .await
             }
             None => Ok(None),
         };
 
-        Ok(match remote_result.map_err(|error| OffsetError::Unavailable(error.to_string()))? {
-            None => TimedOffset {
-                offset: local_result.offset.map(|offset| offset.max(remote_start)),
-                ..local_result
+        Ok(
+            match remote_result.map_err(|error| OffsetError::Unavailable(error.to_string()))? {
+                None => TimedOffset {
+                    offset: local_result.offset.map(|offset| offset.max(remote_start)),
+                    ..local_result
+                },
+                remote_result => to_timed_offset(remote_result),
             },
-            remote_result => to_timed_offset(remote_result),
-        })
+        )
     }
 }
 
@@ -183,7 +193,9 @@ pub fn find_local_offset(
         leader_epoch: log.epoch_for_offset(offset).or_else(|| log.latest_epoch()),
     };
     let local_start = log.log_start();
-    let remote_log = partition.remote_log().filter(|remote_log| remote_log.manifest.is_some());
+    let remote_log = partition
+        .remote_log()
+        .filter(|remote_log| remote_log.manifest.is_some());
     let log_start = partition.log_start_given_local(local_start);
     let remote_offset = |offset: Offset, leader_epoch| TimedOffset {
         offset: Some(offset),
@@ -201,12 +213,15 @@ pub fn find_local_offset(
         OffsetSpec::Time(time) => to_timed_offset(log.offset_for_time(time, end)?),
         OffsetSpec::LastTiered => remote_log
             .map(|remote_log| {
-                remote_offset(Offset(remote_log.end - 1), remote_log.last_epoch.map(LeaderEpoch))
+                remote_offset(
+                    Offset(remote_log.end - 1),
+                    remote_log.last_epoch.map(LeaderEpoch),
+                )
             })
             .unwrap_or_default(),
-        OffsetSpec::EarliestPendingUpload => {
-            remote_log.map(|remote_log| local_offset(Offset(remote_log.end))).unwrap_or_default()
-        }
+        OffsetSpec::EarliestPendingUpload => remote_log
+            .map(|remote_log| local_offset(Offset(remote_log.end)))
+            .unwrap_or_default(),
     })
 }
 

@@ -39,7 +39,9 @@ impl Replicas {
             });
             leaders
         });
-        let Ok(partitions) = find_partitions.await else { return false };
+        let Ok(partitions) = find_partitions.await else {
+            return false;
+        };
 
         let mut pause = self.pause.lock();
         if pause.is_some() {
@@ -50,11 +52,20 @@ impl Replicas {
             let report = PausedPartition {
                 leader_partition: partition_at_epoch(&partition),
                 start: partition.log_start().0,
-                end: partition.is_high_watermark_current().then(|| partition.high_watermark().0),
+                end: partition
+                    .is_high_watermark_current()
+                    .then(|| partition.high_watermark().0),
             };
-            PartitionSnapshot { leader_end: partition.stored_end(), partition, report }
+            PartitionSnapshot {
+                leader_end: partition.stored_end(),
+                partition,
+                report,
+            }
         });
-        *pause = Some(Pause { token, partitions: partitions.collect() });
+        *pause = Some(Pause {
+            token,
+            partitions: partitions.collect(),
+        });
 
         let replicas = Arc::downgrade(self);
         env::spawn(async move {
@@ -73,7 +84,10 @@ impl Replicas {
         let new_leaders = self.partitions_led_since_pause(&snapshots);
         Some(
             [
-                join_all(Vec::from_iter(snapshots.into_iter().map(extend_to_leader_end))).await,
+                join_all(Vec::from_iter(
+                    snapshots.into_iter().map(extend_to_leader_end),
+                ))
+                .await,
                 new_leaders,
             ]
             .concat(),
@@ -84,8 +98,13 @@ impl Replicas {
     fn end_pause(&self, token: u64) -> Option<Vec<PartitionSnapshot>> {
         let mut pause = self.pause.lock();
         let mut snapshots = pause.take_if(|pause| pause.token == token)?.partitions;
-        for PartitionSnapshot { partition, report, .. } in &mut snapshots {
-            report.end.take_if(|end| *end != partition.high_watermark().0);
+        for PartitionSnapshot {
+            partition, report, ..
+        } in &mut snapshots
+        {
+            report
+                .end
+                .take_if(|end| *end != partition.high_watermark().0);
             partition.set_paused(false);
         }
         Some(snapshots)
@@ -96,7 +115,10 @@ impl Replicas {
         let paused_ids: HashSet<_> = snapshots
             .iter()
             .map(|snapshot| {
-                (snapshot.report.leader_partition.topic, snapshot.report.leader_partition.partition)
+                (
+                    snapshot.report.leader_partition.topic,
+                    snapshot.report.leader_partition.partition,
+                )
             })
             .collect();
 
@@ -128,15 +150,25 @@ impl Replicas {
 
 /// Extends the end offset that a backup copies of a partition to the records that were acknowledged with `acks=1`, once the followers have them. If the followers do not get them in time, the backup lacks them, as a new leader would.
 async fn extend_to_leader_end(snapshot: PartitionSnapshot) -> PausedPartition {
-    let PartitionSnapshot { partition, report, leader_end } = snapshot;
+    let PartitionSnapshot {
+        partition,
+        report,
+        leader_end,
+    } = snapshot;
     if report.end.is_none_or(|end| end >= leader_end.0) {
         return report;
     }
 
-    let replicated =
-        wait_for_acks(&partition, leader_end, LeaderEpoch(report.leader_partition.leader_epoch));
+    let replicated = wait_for_acks(
+        &partition,
+        leader_end,
+        LeaderEpoch(report.leader_partition.leader_epoch),
+    );
     match env::clock::timeout(REPLICATION_TIMEOUT, replicated).await {
-        Some(Ok(())) => PausedPartition { end: Some(leader_end.0), ..report },
+        Some(Ok(())) => PausedPartition {
+            end: Some(leader_end.0),
+            ..report
+        },
         _ => report,
     }
 }

@@ -74,7 +74,11 @@ impl LogPosition {
         if self.offset <= epoch_end {
             PositionValidation::Valid(LogPosition { epoch, ..self })
         } else {
-            PositionValidation::Truncated(LogPosition { epoch, offset: epoch_end, ..self })
+            PositionValidation::Truncated(LogPosition {
+                epoch,
+                offset: epoch_end,
+                ..self
+            })
         }
     }
 }
@@ -99,8 +103,9 @@ impl Replicas {
     #[must_use]
     pub fn may_be_truncated(&self, topic: TopicId, partition: i32, epoch: LeaderEpoch) -> bool {
         let image = self.node.image();
-        let Some(partition_image) =
-            image.topic_by_id(topic).and_then(|topic| topic.partition(partition))
+        let Some(partition_image) = image
+            .topic_by_id(topic)
+            .and_then(|topic| topic.partition(partition))
         else {
             return false;
         };
@@ -119,7 +124,12 @@ impl Replicas {
         let mut results = Vec::with_capacity(positions.len());
         let mut queries_by_leader = BTreeMap::<NodeId, Vec<_>>::new();
         for (index, position) in positions.iter().enumerate() {
-            let LogPosition { topic, partition, epoch, .. } = *position;
+            let LogPosition {
+                topic,
+                partition,
+                epoch,
+                ..
+            } = *position;
             results.push(
                 match image
                     .topic_by_id(topic)
@@ -131,9 +141,17 @@ impl Replicas {
                     }
                     Some(partition_image) => {
                         let current_epoch = partition_image.leader_epoch.0;
-                        let query = EpochQuery { topic, partition, epoch: epoch.0, current_epoch };
+                        let query = EpochQuery {
+                            topic,
+                            partition,
+                            epoch: epoch.0,
+                            current_epoch,
+                        };
                         if let Some(leader) = partition_image.leader {
-                            queries_by_leader.entry(leader).or_default().push((index, query));
+                            queries_by_leader
+                                .entry(leader)
+                                .or_default()
+                                .push((index, query));
                         }
                         PositionValidation::Unknown
                     }
@@ -141,11 +159,17 @@ impl Replicas {
             );
         }
 
-        let calls = queries_by_leader.into_iter().map(async |(leader, queries)| {
-            let request = EpochEndOffsets(queries.iter().map(|(_, query)| *query).collect());
-            let end_offsets = self.node.link().call(leader, &request, EPOCH_LOOKUP_TIMEOUT).await;
-            queries.into_iter().zip(end_offsets.unwrap_or_default())
-        });
+        let calls = queries_by_leader
+            .into_iter()
+            .map(async |(leader, queries)| {
+                let request = EpochEndOffsets(queries.iter().map(|(_, query)| *query).collect());
+                let end_offsets = self
+                    .node
+                    .link()
+                    .call(leader, &request, EPOCH_LOOKUP_TIMEOUT)
+                    .await;
+                queries.into_iter().zip(end_offsets.unwrap_or_default())
+            });
         for ((index, query), epoch_end) in
             join_all(Vec::from_iter(calls)).await.into_iter().flatten()
         {
@@ -164,16 +188,24 @@ impl Replicas {
         epoch: LeaderEpoch,
     ) -> Result<Offset, LogError> {
         // An empty closed log need not be opened.
-        if let Some((_, end)) = partition.closed_log_offsets().filter(|(start, end)| start == end) {
+        if let Some((_, end)) = partition
+            .closed_log_offsets()
+            .filter(|(start, end)| start == end)
+        {
             return Ok(end);
         }
 
         let partition = partition.clone();
         let search = move || {
             let log = partition.log()?;
-            Ok(partition.end_of_epoch(&log, epoch).map_or_else(|| log.log_end(), |(_, end)| end))
+            Ok(partition
+                .end_of_epoch(&log, epoch)
+                .map_or_else(|| log.log_end(), |(_, end)| end))
         };
-        self.cold_reads.run(search).await.unwrap_or(Err(LogError::Closed))
+        self.cold_reads
+            .run(search)
+            .await
+            .unwrap_or(Err(LogError::Closed))
     }
 
     /// Handles [`EpochEndOffsets`]: returns the end offset of each requested leader epoch. It is `None` unless this node is the partition's leader in a later epoch, at least as new as the sender's, and is in contact with the quorum.
@@ -182,14 +214,21 @@ impl Replicas {
         request: EpochEndOffsets,
     ) -> Vec<Option<i64>> {
         let mut end_offsets = Vec::new();
-        for EpochQuery { topic, partition, epoch, current_epoch } in request.0 {
+        for EpochQuery {
+            topic,
+            partition,
+            epoch,
+            current_epoch,
+        } in request.0
+        {
             // A leader that has not heard of a later epoch may be the one whose records were discarded.
             let is_current = |leader_partition: &Arc<Partition>| {
                 leader_partition.leader_epoch().0 >= current_epoch.max(epoch.saturating_add(1))
                     && !self.node.is_cut_off_from_quorum()
             };
-            let leader_partition =
-                self.topic(TopicRef::Id(topic)).and_then(|topic| topic.leader_partition(partition));
+            let leader_partition = self
+                .topic(TopicRef::Id(topic))
+                .and_then(|topic| topic.leader_partition(partition));
             end_offsets.push(match leader_partition.ok().filter(is_current) {
                 Some(leader_partition) => self
                     .end_offset_for_epoch(&leader_partition, LeaderEpoch(epoch))
@@ -219,7 +258,10 @@ mod tests {
             |position: LogPosition| position.validate_against(Offset(10), LeaderEpoch(3));
 
         assert_eq!(validate(at(1, 10)), PositionValidation::Valid(at(3, 10)));
-        assert_eq!(validate(at(1, 11)), PositionValidation::Truncated(at(3, 10)));
+        assert_eq!(
+            validate(at(1, 11)),
+            PositionValidation::Truncated(at(3, 10))
+        );
         assert_eq!(
             validate(at(4, 2)),
             PositionValidation::Valid(at(4, 2)),

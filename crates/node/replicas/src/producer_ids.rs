@@ -25,7 +25,10 @@ impl ProducerIds {
     ) -> Result<ProducerId, QuorumUnavailable> {
         let mut block = self.0.lock().await;
         if block.is_empty() {
-            let operation = Operation::AllocateProducerIds { node, count: PRODUCER_ID_BLOCK };
+            let operation = Operation::AllocateProducerIds {
+                node,
+                count: PRODUCER_ID_BLOCK,
+            };
             match quorum.submit(operation).await {
                 Ok(Outcome::ProducerIds(Ok(ids))) => {
                     *block = ids.first..ids.first + i64::from(ids.count);

@@ -36,7 +36,9 @@ impl Replicas {
         let settings = QUEUE_TOPIC_SETTINGS
             .into_iter()
             .chain(is_exclusive.then_some(("durability", "relaxed")));
-        let configs = settings.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
+        let configs = settings
+            .map(|(key, value)| (key.to_owned(), value.to_owned()))
+            .collect();
         self.resolve_new_topic(CreateTopic {
             name,
             partitions: Some(1),
@@ -54,7 +56,11 @@ impl Replicas {
     ) -> Result<Result<(), TopologyError>, QuorumUnavailable> {
         // A new queue gets a topic, for which the controller has to choose a log directory.
         let directories = self.log_dirs.directory_loads();
-        let operation = Operation::ChangeTopology { request, directories, author };
+        let operation = Operation::ChangeTopology {
+            request,
+            directories,
+            author,
+        };
         match self.node.submit(operation).await? {
             Outcome::TopologyChanged(outcome) => Ok(outcome),
             other => Err(QuorumUnavailable(format!("answered {other:?}"))),
@@ -68,9 +74,14 @@ impl Replicas {
             "delivery.delay".to_owned(),
             ConfigEdit::Set("true".to_owned()),
         )]);
-        let alterations =
-            vec![ConfigAlteration { resource: ConfigResource::Topic(topic.to_owned()), change }];
-        self.node.submit(Operation::AlterConfigs { alterations }).await.map(drop)
+        let alterations = vec![ConfigAlteration {
+            resource: ConfigResource::Topic(topic.to_owned()),
+            change,
+        }];
+        self.node
+            .submit(Operation::AlterConfigs { alterations })
+            .await
+            .map(drop)
     }
 
     /// Lists the leader epochs before `epoch` that have records in the log, oldest first, each with the offset after its last record. An epoch is `None` if the log does not know it.
@@ -81,7 +92,10 @@ impl Replicas {
         epoch: LeaderEpoch,
     ) -> Result<Vec<(Option<LeaderEpoch>, Offset)>, OffsetError> {
         // An empty closed log need not be opened.
-        if partition.closed_log_offsets().is_some_and(|(start, end)| start == end) {
+        if partition
+            .closed_log_offsets()
+            .is_some_and(|(start, end)| start == end)
+        {
             return Ok(Vec::new());
         }
 
@@ -109,8 +123,9 @@ impl Replicas {
 
             // Only an upper bound is known for the epochs in tiered storage.
             if epoch_ends.is_empty() && epoch > LeaderEpoch::ZERO && partition.log_start() < low {
-                let last_remote_epoch =
-                    partition.remote_log().and_then(|remote_log| remote_log.last_epoch);
+                let last_remote_epoch = partition
+                    .remote_log()
+                    .and_then(|remote_log| remote_log.last_epoch);
                 epoch_ends.push((Some(last_remote_epoch.map_or(epoch, LeaderEpoch)), low));
             }
             Ok(epoch_ends)

@@ -155,10 +155,12 @@ pub fn read_for_consumer(
     }
 
     let log = match wait {
-        DiskWait::Allowed => {
-            partition.log().map_err(|error| PartitionReadError::Storage(error.to_string()))?
-        }
-        DiskWait::Never => partition.touch_log_if_open().ok_or(PartitionReadError::NotInMemory)?,
+        DiskWait::Allowed => partition
+            .log()
+            .map_err(|error| PartitionReadError::Storage(error.to_string()))?,
+        DiskWait::Never => partition
+            .touch_log_if_open()
+            .ok_or(PartitionReadError::NotInMemory)?,
     };
 
     let high_watermark = partition.high_watermark();
@@ -210,7 +212,10 @@ pub fn read_for_consumer(
             reader.read_visible(offset)?
         } else {
             let (slice, remote_object) = reader.read_raw(offset, bytes_max)?;
-            if reader.aborted_to_hide(&slice, remote_object.as_deref())?.is_empty() {
+            if reader
+                .aborted_to_hide(&slice, remote_object.as_deref())?
+                .is_empty()
+            {
                 (VisibleSlice::from_slice(slice), remote_object)
             } else {
                 reader.read_visible(offset)?
@@ -219,9 +224,12 @@ pub fn read_for_consumer(
 
     let aborted = match isolation {
         Isolation::Uncommitted | Isolation::ClientUncommitted | Isolation::Stored => Vec::new(),
-        Isolation::Committed => {
-            aborted_transactions(&log, remote_object.as_deref(), offset..slice.next_offset, wait)?
-        }
+        Isolation::Committed => aborted_transactions(
+            &log,
+            remote_object.as_deref(),
+            offset..slice.next_offset,
+            wait,
+        )?,
     };
 
     let is_size_limited = slice.next_offset < end;
@@ -259,11 +267,26 @@ impl PartitionRead<'_> {
         from: Offset,
         bytes_max: usize,
     ) -> Result<(LogSlice, Option<Arc<RemoteObject>>), PartitionReadError> {
-        let PartitionRead { downloads, partition, log, end, first_batch, wait, .. } = *self;
-        match log.try_read(from..end, (bytes_max, first_batch == FirstBatch::AnySize), wait) {
+        let PartitionRead {
+            downloads,
+            partition,
+            log,
+            end,
+            first_batch,
+            wait,
+            ..
+        } = *self;
+        match log.try_read(
+            from..end,
+            (bytes_max, first_batch == FirstBatch::AnySize),
+            wait,
+        ) {
             Ok(Some(slice)) => Ok((slice, None)),
             Ok(None) => Err(PartitionReadError::NotInMemory),
-            Err(ReadError::OutOfRange { log_start: local_start, .. }) => {
+            Err(ReadError::OutOfRange {
+                log_start: local_start,
+                ..
+            }) => {
                 let start = partition.log_start_given_local(local_start);
                 if !(start..local_start).contains(&from) {
                     return Err(PartitionReadError::OutOfRange {
@@ -305,10 +328,13 @@ impl PartitionRead<'_> {
 
         // The leader caches runs of hidden records, and skips them. It does so only for consumers, because an old client does not get the stand-in, and fetches the same offset again.
         let epoch = self.partition.leader_epoch();
-        let is_consumer =
-            matches!(self.isolation, Isolation::ClientUncommitted | Isolation::Committed);
-        let hidden_run_end =
-            self.partition.with_range_cache(epoch, |spans| spans.hidden_run_end(from));
+        let is_consumer = matches!(
+            self.isolation,
+            Isolation::ClientUncommitted | Isolation::Committed
+        );
+        let hidden_run_end = self
+            .partition
+            .with_range_cache(epoch, |spans| spans.hidden_run_end(from));
         let start = match hidden_run_end.flatten().filter(|_| is_consumer) {
             // If nothing follows the run, its last batch is read again, which gives the stand-in.
             Some(run_end) => run_end.min(self.end - 1),
@@ -321,7 +347,11 @@ impl PartitionRead<'_> {
         let read_next = |offset| {
             remote_object
                 .is_none()
-                .then(|| self.log.read_with(offset, self.end, bytes_max, self.first_batch).ok())
+                .then(|| {
+                    self.log
+                        .read_with(offset, self.end, bytes_max, self.first_batch)
+                        .ok()
+                })
                 .flatten()
         };
         let visible_slice = visible::remove_hidden_records(slice, start, find_aborted, read_next)?;
@@ -369,7 +399,9 @@ fn aborted_transactions(
     }
 
     let aborted = match wait {
-        DiskWait::Allowed => log.aborted_transactions(offsets.start, offsets.end).map(Some),
+        DiskWait::Allowed => log
+            .aborted_transactions(offsets.start, offsets.end)
+            .map(Some),
         DiskWait::Never => log.cached_aborted_transactions(offsets.start, offsets.end),
     };
     aborted

@@ -23,8 +23,10 @@ pub const OUTDATED_CLIENT_ADVICE: &str = "Upgrade the client, or set its protoco
     kafka_version in Telegraf's consumer, Config.Version in Sarama.";
 
 static LIMIT_HITS_BY_PROTOCOL: Mutex<BTreeMap<&str, LimitHits>> = Mutex::new(BTreeMap::new());
-static OUTDATED_CLIENT_LOG_LIMITER: Mutex<LogLimiter> =
-    Mutex::new(LogLimiter { logged: Vec::new(), period_end: None });
+static OUTDATED_CLIENT_LOG_LIMITER: Mutex<LogLimiter> = Mutex::new(LogLimiter {
+    logged: Vec::new(),
+    period_end: None,
+});
 
 #[derive(Default)]
 struct LimitHits {
@@ -74,13 +76,22 @@ pub fn record_limit_hit(protocol: &'static str, limit: &dyn Display) {
 /// Counts that a client has hit a limit, for a caller that writes its own log line.
 pub fn count_limit_hit(protocol: &'static str, limit: &str) {
     activity::drops::record(protocol, "limit", 1, DropDetails::detail(limit));
-    LIMIT_HITS_BY_PROTOCOL.lock().entry(protocol).or_default().count += 1;
+    LIMIT_HITS_BY_PROTOCOL
+        .lock()
+        .entry(protocol)
+        .or_default()
+        .count += 1;
 }
 
 /// Counts a Kafka request whose version is no longer served, and logs it unless that was done recently. `request` names the API and its version.
 #[cold]
 pub fn record_outdated_client(peer: SocketAddr, client_id: &str, request: &str) {
-    activity::drops::record("kafka", OUTDATED_CLIENT_REASON, 1, DropDetails::detail(request));
+    activity::drops::record(
+        "kafka",
+        OUTDATED_CLIENT_REASON,
+        1,
+        DropDetails::detail(request),
+    );
 
     let client_id = &client_id[..client_id.floor_char_boundary(CLIENT_ID_BYTES_MAX)];
     // Such a client connects again and again, each time from another port.
@@ -93,5 +104,9 @@ pub fn record_outdated_client(peer: SocketAddr, client_id: &str, request: &str) 
 /// How often clients have hit a limit, for each protocol in which that has happened.
 #[must_use]
 pub fn limit_hit_counts() -> Vec<(&'static str, u64)> {
-    LIMIT_HITS_BY_PROTOCOL.lock().iter().map(|(protocol, hits)| (*protocol, hits.count)).collect()
+    LIMIT_HITS_BY_PROTOCOL
+        .lock()
+        .iter()
+        .map(|(protocol, hits)| (*protocol, hits.count))
+        .collect()
 }

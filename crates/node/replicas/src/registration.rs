@@ -79,7 +79,11 @@ pub async fn register_broker(
         }
     } else if has_lost_everything {
         // The only node has nobody to catch up from, so its replicas begin again.
-        directories.replaced = directories.all.iter().map(|directory| directory.id).collect();
+        directories.replaced = directories
+            .all
+            .iter()
+            .map(|directory| directory.id)
+            .collect();
     } else if has_crashed && image.has_relaxed_topic(node, is_relaxed) {
         // A node that is alone has no election to decide. It still reports the crash, because its consumers may be ahead of its relaxed
         // logs.
@@ -142,9 +146,18 @@ pub async fn register_broker(
         directories.all.iter().any(|directory| directory.id == id)
             && !directories.replaced.contains(&id)
     };
-    let is_intact =
-        !may_be_stale && image.directories(node).iter().all(|directory| is_unchanged(directory.id));
-    Ok(NodeRegistration { log_dirs, epoch, may_be_stale, is_intact, is_alone })
+    let is_intact = !may_be_stale
+        && image
+            .directories(node)
+            .iter()
+            .all(|directory| is_unchanged(directory.id));
+    Ok(NodeRegistration {
+        log_dirs,
+        epoch,
+        may_be_stale,
+        is_intact,
+        is_alone,
+    })
 }
 
 /// Tells the controller this node's values of the settings that must be equal on all nodes. Also marks the cluster as secured if this node requires authentication. Returns false if that has to be tried again.
@@ -160,7 +173,10 @@ async fn announce_settings(quorum: &Quorum, config: &BrokerConfig) -> bool {
     let node = NodeId(config.node_id);
     let values = config.shared_values();
     !image.needs_announcement(node, &values)
-        || quorum.submit(Operation::AnnounceSettings(node, values)).await.is_ok()
+        || quorum
+            .submit(Operation::AnnounceSettings(node, values))
+            .await
+            .is_ok()
 }
 
 /// Whether this node requires authentication, and the metadata does not mark the cluster as secured yet.
@@ -180,9 +196,10 @@ pub async fn announce_settings_until_agreed(node: Arc<Node>) {
 
         let image = node.image();
         let values = node.config_at_start.shared_values();
-        let has_agreed =
-            metadata::SHARED_SETTINGS.iter().all(|(key, _)| image.shared_setting(key).is_some())
-                && !needs_secured_flag(&image, &node.config_at_start);
+        let has_agreed = metadata::SHARED_SETTINGS
+            .iter()
+            .all(|(key, _)| image.shared_setting(key).is_some())
+            && !needs_secured_flag(&image, &node.config_at_start);
 
         // The sender lives as long as `node`.
         if (has_agreed && !image.needs_announcement(node.id, &values))

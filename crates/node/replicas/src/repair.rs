@@ -113,7 +113,10 @@ impl Replicas {
             Some(log) => self.record_damage_state(replica, &log),
             None => {
                 let key = (replica.id().topic_id, replica.id().index);
-                self.repair_stats.damaged_sole_replicas.lock().contains(&key)
+                self.repair_stats
+                    .damaged_sole_replicas
+                    .lock()
+                    .contains(&key)
                     || replica.open_failure().is_some()
             }
         });
@@ -184,12 +187,19 @@ impl ReplicaRepair {
 
     fn partition_image(&self) -> Option<PartitionImage> {
         let id = self.replica.id();
-        self.replicas.node.image().topic_by_id(id.topic_id)?.partition(id.index).cloned()
+        self.replicas
+            .node
+            .image()
+            .topic_by_id(id.topic_id)?
+            .partition(id.index)
+            .cloned()
     }
 
     /// The other registered nodes with a replica of this partition, those in sync first.
     fn other_replicas(&self) -> Vec<NodeId> {
-        let Some(image) = self.partition_image() else { return Vec::new() };
+        let Some(image) = self.partition_image() else {
+            return Vec::new();
+        };
         let is_other = |node: &NodeId| {
             *node != self.replicas.node.id && self.replicas.node.image().broker(*node).is_some()
         };
@@ -237,7 +247,11 @@ impl ReplicaRepair {
         }
 
         self.replica.set_lost_ranges(lost_ranges);
-        if should_retry { AttemptOutcome::RetryLater } else { worst_outcome }
+        if should_retry {
+            AttemptOutcome::RetryLater
+        } else {
+            worst_outcome
+        }
     }
 
     /// Overwrites one damaged offset range, piece by piece, with batches from whichever other replica has them. If none can supply a piece, returns the most hopeful outcome among them.
@@ -256,7 +270,12 @@ impl ReplicaRepair {
 
             for node in self.other_replicas() {
                 let response = if self.replicas.node.image().is_alive(node) {
-                    self.replicas.node.link().call(node, &request, READ_TIMEOUT).await.ok()
+                    self.replicas
+                        .node
+                        .link()
+                        .call(node, &request, READ_TIMEOUT)
+                        .await
+                        .ok()
                 } else {
                     None
                 };
@@ -288,7 +307,10 @@ impl ReplicaRepair {
                     RepairOutcome::Rejected => best_outcome = AttemptOutcome::NeedsFullCopy,
                     RepairOutcome::RangeGone => return AttemptOutcome::RetryLater,
                     RepairOutcome::Complete => {
-                        self.replicas.repair_stats.repaired.fetch_add(1, Ordering::Relaxed);
+                        self.replicas
+                            .repair_stats
+                            .repaired
+                            .fetch_add(1, Ordering::Relaxed);
                         tracing::warn!(
                             topic = %id.topic, partition = id.index, first_offset = %damage.start_offset, end_offset = %damage.end_offset, from = %node,
                             "repaired damaged records from another replica; check the disk"
@@ -313,12 +335,19 @@ impl ReplicaRepair {
             let is_in_sync = self
                 .partition_image()
                 .is_some_and(|partition_image| partition_image.isr.contains(&node));
-            let response = match image.broker(node).filter(|broker| is_in_sync && !broker.fenced) {
+            let response = match image
+                .broker(node)
+                .filter(|broker| is_in_sync && !broker.fenced)
+            {
                 Some(broker) => self
                     .replicas
                     .node
                     .link()
-                    .call(node, &CheckReplica { topic, partition }, REPLICA_CHECK_TIMEOUT)
+                    .call(
+                        node,
+                        &CheckReplica { topic, partition },
+                        REPLICA_CHECK_TIMEOUT,
+                    )
                     .await
                     .ok()
                     .map(|log_end| (log_end, broker.epoch)),
@@ -341,7 +370,10 @@ impl ReplicaRepair {
                         return AttemptOutcome::RetryLater;
                     }
 
-                    self.replicas.repair_stats.repaired.fetch_add(1, Ordering::Relaxed);
+                    self.replicas
+                        .repair_stats
+                        .repaired
+                        .fetch_add(1, Ordering::Relaxed);
                     tracing::warn!(topic = %id.topic, partition, from = %node, "this replica is damaged, and copies the partition anew; check the disk");
                     // The replica is retired by now, unless the controller has added it again in the same step.
                     return AttemptOutcome::RetryLater;

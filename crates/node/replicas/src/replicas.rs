@@ -88,7 +88,10 @@ impl Replicas {
             deletions_blocked_until: Duration::ZERO.into(),
             pause: parking_lot::Mutex::default(),
             schema_gate: SchemaGate::new(node.clone()),
-            budget: Budget::new(config.queued_max_request_bytes, config.socket_request_max_bytes),
+            budget: Budget::new(
+                config.queued_max_request_bytes,
+                config.socket_request_max_bytes,
+            ),
             node,
             log_dirs,
             replicator,
@@ -107,8 +110,11 @@ impl Replicas {
     pub async fn send_isr_changes(self: Arc<Replicas>) {
         loop {
             let changes = self.replicator.next_isr_changes().await;
-            let broker_epoch =
-                self.node.image().broker(self.node.id).map_or(-1, |broker| broker.epoch);
+            let broker_epoch = self
+                .node
+                .image()
+                .broker(self.node.id)
+                .map_or(-1, |broker| broker.epoch);
             let operation = Operation::AlterPartitions {
                 node: self.node.id,
                 broker_epoch,
@@ -177,16 +183,24 @@ impl Replicas {
 
     /// Opens the logs that were in use when the last process died, on several threads. So no request has to wait for their recovery later, and damage is reported now. It blocks.
     pub fn recover_unclean_logs(&self) {
-        let partitions =
-            self.topics.topics().into_iter().flat_map(|topic| topic.local_partitions());
+        let partitions = self
+            .topics
+            .topics()
+            .into_iter()
+            .flat_map(|topic| topic.local_partitions());
         let unrecovered = Vec::from_iter(partitions.filter(|partition| {
-            partition.storage().dir.needs_recovery(partition.id().topic_id.0, partition.id().index)
+            partition
+                .storage()
+                .dir
+                .needs_recovery(partition.id().topic_id.0, partition.id().index)
         }));
         let log_count = unrecovered.len();
         let unrecovered = parking_lot::Mutex::new(unrecovered.into_iter());
         let open_remaining = || {
             loop {
-                let Some(partition) = unrecovered.lock().next() else { return };
+                let Some(partition) = unrecovered.lock().next() else {
+                    return;
+                };
                 // The partition has already logged a failure.
                 let _ = partition.log();
             }

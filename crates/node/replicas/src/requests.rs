@@ -84,36 +84,59 @@ impl Replicas {
         link.serve(self, async |replicas: Arc<Self>, request, _| {
             replicas.handle_epoch_end_offsets(request).await
         });
-        link.serve(self, async |replicas: Arc<Self>, ExpireSubject(subject), _| {
-            replicas.schema_gate.expire(&subject);
-        });
-        link.serve(self, async |replicas: Arc<Self>, AwaitMetadata(version), _| {
-            _ = replicas
-                .node
-                .applied_version
-                .subscribe()
-                .wait_for(|applied| *applied >= version)
-                .await;
-        });
-        link.serve(self, async |replicas: Arc<Self>, request: ReportUsage, _| {
-            env::blocking(move || replicas.handle_report_usage(&request)).await.ok()
-        });
-        link.serve(self, async |replicas: Arc<Self>, request: ReadBatches, _| {
-            let replica = replicas.local_replica(request.topic, request.partition)?;
-            let offsets = Offset(request.from)..Offset(request.end);
-            env::blocking(move || read_verified_batches(&replica, offsets)).await.ok()?
-        });
-        link.serve(self, async |replicas: Arc<Self>, request: CheckReplica, _| {
-            let replica = replicas.local_replica(request.topic, request.partition)?;
-            env::blocking(move || replicas.verify_replica(&replica)).await.ok()?
-        });
+        link.serve(
+            self,
+            async |replicas: Arc<Self>, ExpireSubject(subject), _| {
+                replicas.schema_gate.expire(&subject);
+            },
+        );
+        link.serve(
+            self,
+            async |replicas: Arc<Self>, AwaitMetadata(version), _| {
+                _ = replicas
+                    .node
+                    .applied_version
+                    .subscribe()
+                    .wait_for(|applied| *applied >= version)
+                    .await;
+            },
+        );
+        link.serve(
+            self,
+            async |replicas: Arc<Self>, request: ReportUsage, _| {
+                env::blocking(move || replicas.handle_report_usage(&request))
+                    .await
+                    .ok()
+            },
+        );
+        link.serve(
+            self,
+            async |replicas: Arc<Self>, request: ReadBatches, _| {
+                let replica = replicas.local_replica(request.topic, request.partition)?;
+                let offsets = Offset(request.from)..Offset(request.end);
+                env::blocking(move || read_verified_batches(&replica, offsets))
+                    .await
+                    .ok()?
+            },
+        );
+        link.serve(
+            self,
+            async |replicas: Arc<Self>, request: CheckReplica, _| {
+                let replica = replicas.local_replica(request.topic, request.partition)?;
+                env::blocking(move || replicas.verify_replica(&replica))
+                    .await
+                    .ok()?
+            },
+        );
         link.serve(self, async |replicas: Arc<Self>, CheckBucketMarker, _| {
             replicas.marker_state_of(replicas.node.id)
         });
         link.serve(self, |replicas, request, _| {
             std::future::ready(replicas.handle_free_records(request))
         });
-        link.serve(self, |replicas, request, _| replicas.handle_append_dead_letters(request));
+        link.serve(self, |replicas, request, _| {
+            replicas.handle_append_dead_letters(request)
+        });
         link.serve(self, |replicas, request, _| {
             std::future::ready(replicas.handle_dead_letter_end_offset(&request))
         });
@@ -126,7 +149,11 @@ impl Replicas {
         with_sizes: bool,
         timeout: Duration,
     ) -> Option<NodeUsage> {
-        self.node.link().call(node, &ReportUsage { with_sizes }, timeout).await.ok()?
+        self.node
+            .link()
+            .call(node, &ReportUsage { with_sizes }, timeout)
+            .await
+            .ok()?
     }
 
     /// Has `node` read its whole replica of a partition. Returns true if it responds that it found no damage.
@@ -137,7 +164,13 @@ impl Replicas {
         partition: i32,
     ) -> bool {
         let request = CheckReplica { topic, partition };
-        matches!(self.node.link().call(node, &request, REPLICA_CHECK_TIMEOUT).await, Ok(Some(_)))
+        matches!(
+            self.node
+                .link()
+                .call(node, &request, REPLICA_CHECK_TIMEOUT)
+                .await,
+            Ok(Some(_))
+        )
     }
 
     fn local_replica(&self, topic: TopicId, partition: i32) -> Option<Arc<Partition>> {
@@ -162,8 +195,11 @@ impl Replicas {
 
     /// Describes this node's storage: the total and free space of each working log directory, how many replicas were repaired or are damaged, and on request the size of each replica.
     fn handle_report_usage(&self, request: &ReportUsage) -> NodeUsage {
-        let disks =
-            self.log_dirs.dirs().filter(|dir| dir.fatal_error().is_none()).filter_map(|dir| {
+        let disks = self
+            .log_dirs
+            .dirs()
+            .filter(|dir| dir.fatal_error().is_none())
+            .filter_map(|dir| {
                 let space = dir.space().ok()?;
                 Some(DiskUsage {
                     id: dir.identity().directory_id,
@@ -172,9 +208,16 @@ impl Replicas {
                 })
             });
         let disks = disks.collect();
-        let sizes = if request.with_sizes { self.replica_sizes() } else { Vec::new() };
+        let sizes = if request.with_sizes {
+            self.replica_sizes()
+        } else {
+            Vec::new()
+        };
         NodeUsage {
-            usage: DiskReport { disks, replica_sizes: sizes },
+            usage: DiskReport {
+                disks,
+                replica_sizes: sizes,
+            },
             repaired: self.repair_stats.repaired.load(Ordering::Relaxed),
             damaged: self.damaged_count(),
         }
@@ -186,9 +229,17 @@ impl Replicas {
         let stop = StopSignal::default();
         // Known damage makes the scan pointless.
         if damaged_ranges(&log).next().is_none() {
-            let throttle =
-                Throttle::new(&stop, &self.node.env, &replica.storage().dir, UNLIMITED_RATE);
-            log.scrub(&CheckThrottle { log: &log, throttle }).ok()?;
+            let throttle = Throttle::new(
+                &stop,
+                &self.node.env,
+                &replica.storage().dir,
+                UNLIMITED_RATE,
+            );
+            log.scrub(&CheckThrottle {
+                log: &log,
+                throttle,
+            })
+            .ok()?;
         }
 
         if damaged_ranges(&log).next().is_some() {
@@ -211,7 +262,11 @@ fn read_verified_batches(
     replica: &Arc<Partition>,
     offsets: std::ops::Range<Offset>,
 ) -> Option<Bytes> {
-    match replica.log().ok()?.read(offsets.start, offsets.end, COLD_READ_BYTES) {
+    match replica
+        .log()
+        .ok()?
+        .read(offsets.start, offsets.end, COLD_READ_BYTES)
+    {
         Ok(slice) => slice.load().ok(),
         Err(error) => {
             if error.is_damage() {

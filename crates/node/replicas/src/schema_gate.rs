@@ -83,7 +83,9 @@ impl SchemaGate {
 
     /// Expires the cached schema ids of `subject` on all live nodes, so that they fetch them from the registry again.
     pub async fn expire_everywhere(&self, subject: String) {
-        self.node.broadcast_to_live_nodes(&ExpireSubject(subject)).await;
+        self.node
+            .broadcast_to_live_nodes(&ExpireSubject(subject))
+            .await;
     }
 
     pub(crate) fn expire(&self, subject: &str) {
@@ -109,7 +111,8 @@ impl fmt::Debug for SchemaGate {
 fn sides_requiring_schema(topic: &Topic) -> impl Iterator<Item = RecordSide> + use<> {
     let config = topic.config();
     let key = config.requires_key_schema.then_some(RecordSide::Key);
-    key.into_iter().chain(config.requires_value_schema.then_some(RecordSide::Value))
+    key.into_iter()
+        .chain(config.requires_value_schema.then_some(RecordSide::Value))
 }
 
 impl SchemaGate {
@@ -154,17 +157,19 @@ impl SchemaGate {
         for side in sides_requiring_schema(topic) {
             let subject = side.subject(&topic.name);
             // A record without any id is rejected without a lookup in the registry.
-            if let Err(SchemaViolation { fault, has_schema_id: false }) =
-                check_schema_ids(topic, side, &self.cached_ids(&subject), batches)
+            if let Err(SchemaViolation {
+                fault,
+                has_schema_id: false,
+            }) = check_schema_ids(topic, side, &self.cached_ids(&subject), batches)
             {
                 return Err(SchemaCheckError::invalid_record(fault));
             }
 
             let deletions_before = self.deletion_count.load(Ordering::Relaxed);
             let response =
-                self.registry_lookup.get().ok_or(SchemaCheckError::RegistryUnavailable)?(
-                    subject.clone(),
-                )
+                self.registry_lookup
+                    .get()
+                    .ok_or(SchemaCheckError::RegistryUnavailable)?(subject.clone())
                 .await;
             let has_response = response.is_some();
             let now = self.node.env.clock.monotonic();
@@ -173,7 +178,10 @@ impl SchemaGate {
                 |ids| Arc::new(ids.into_iter().collect()),
             );
 
-            let cached = CachedSchemaIds { ids, expires_at: now + CACHE_TTL };
+            let cached = CachedSchemaIds {
+                ids,
+                expires_at: now + CACHE_TTL,
+            };
 
             {
                 let mut cache = self.cache.lock();
@@ -188,7 +196,10 @@ impl SchemaGate {
             }
 
             check_schema_ids(topic, side, &cached, batches).map_err(
-                |SchemaViolation { fault, has_schema_id }| {
+                |SchemaViolation {
+                     fault,
+                     has_schema_id,
+                 }| {
                     if has_schema_id && !has_response {
                         SchemaCheckError::RegistryUnavailable
                     } else {
@@ -210,15 +221,21 @@ fn check_schema_ids(
 ) -> Result<(), SchemaViolation> {
     let undecodable = |cause: &dyn fmt::Display| {
         let message = format!("its schema cannot be checked: {cause}");
-        SchemaViolation { fault: RejectedRecord { index: 0, message }, has_schema_id: false }
+        SchemaViolation {
+            fault: RejectedRecord { index: 0, message },
+            has_schema_id: false,
+        }
     };
     let bytes_max = topic.config().log.decompressed_bytes_max;
 
     // A damaged batch ends the check. The log rejects it, with an error that makes the producer send it again.
-    for batch in batches(bytes).map_while(Result::ok).take_while(|batch| batch.check_crc().is_ok())
+    for batch in batches(bytes)
+        .map_while(Result::ok)
+        .take_while(|batch| batch.check_crc().is_ok())
     {
-        let record_bytes =
-            batch.uncompressed_records(bytes_max).map_err(|error| undecodable(&error))?;
+        let record_bytes = batch
+            .uncompressed_records(bytes_max)
+            .map_err(|error| undecodable(&error))?;
         for (index, record) in (0..).zip(batch.records(&record_bytes)) {
             // A null key or value needs no schema.
             let Some(schema_id) = schema_id_of(&record.map_err(|error| undecodable(&error))?, side)
@@ -226,15 +243,20 @@ fn check_schema_ids(
                 continue;
             };
             if schema_id.is_none_or(|id| !allowed.ids.contains(&id)) {
-                let actual = schema_id
-                    .map_or_else(|| "no schema id".to_owned(), |id| format!("the schema id {id}"));
+                let actual = schema_id.map_or_else(
+                    || "no schema id".to_owned(),
+                    |id| format!("the schema id {id}"),
+                );
                 let part = side.name();
                 let subject = side.subject(&topic.name);
                 let message = format!(
                     "the record's {part} has {actual}, and the topic demands one of the subject {subject}"
                 );
                 let fault = RejectedRecord { index, message };
-                return Err(SchemaViolation { fault, has_schema_id: schema_id.is_some() });
+                return Err(SchemaViolation {
+                    fault,
+                    has_schema_id: schema_id.is_some(),
+                });
             }
         }
     }
@@ -243,9 +265,15 @@ fn check_schema_ids(
 
 /// The schema id of a record's key or value, from a header or else from the start of the data. The outer `None` is for null, which needs no schema, and `Some(None)` for data without an id.
 fn schema_id_of(record: &Record<'_>, side: RecordSide) -> Option<Option<SchemaId>> {
-    let bytes = if side == RecordSide::Key { record.key } else { record.value }?;
-    let header =
-        record.headers.filter(|(name, _)| *name == side.schema_id_header().as_bytes()).last();
+    let bytes = if side == RecordSide::Key {
+        record.key
+    } else {
+        record.value
+    }?;
+    let header = record
+        .headers
+        .filter(|(name, _)| *name == side.schema_id_header().as_bytes())
+        .last();
     Some(
         SchemaId::split_prefix(header.and_then(|(_, value)| value).unwrap_or(bytes))
             .map(|(schema_id, _)| schema_id),

@@ -50,7 +50,10 @@ impl ScrubThreads {
                 started_at,
             })
         };
-        ScrubThreads { directories: dirs.map(state_for).collect(), threads: Mutex::default() }
+        ScrubThreads {
+            directories: dirs.map(state_for).collect(),
+            threads: Mutex::default(),
+        }
     }
 
     /// Stops the scrub threads and waits for them. Then saves their progress for the next process, in each of `dirs` that has not failed.
@@ -67,8 +70,11 @@ impl ScrubThreads {
             thread.join();
         }
 
-        for (state, _) in
-            self.directories.iter().zip(dirs).filter(|(_, dir)| dir.fatal_error().is_none())
+        for (state, _) in self
+            .directories
+            .iter()
+            .zip(dirs)
+            .filter(|(_, dir)| dir.fatal_error().is_none())
         {
             state.scrubber.save_progress();
         }
@@ -91,8 +97,12 @@ pub fn start(scrub: &ScrubThreads, replicas: &Arc<Replicas>) {
             }
         }
     };
-    *scrub.threads.lock() =
-        scrub.directories.iter().enumerate().filter_map(spawn_scrubber).collect();
+    *scrub.threads.lock() = scrub
+        .directories
+        .iter()
+        .enumerate()
+        .filter_map(spawn_scrubber)
+        .collect();
 }
 
 /// The loop of the thread that looks for damaged records in the log directory with this index. Ends when the node stops.
@@ -100,8 +110,12 @@ fn run_scrub_thread(state: &DirScrubState, replicas: &Weak<Replicas>, dir_index:
     env::thread::lower_priority();
     let mut pause = Duration::ZERO;
     while state.stop.sleep_unless_stopped(pause) {
-        let Some(replicas) = replicas.upgrade() else { return };
-        let Some(storage) = replicas.log_dirs.online().get(dir_index) else { return };
+        let Some(replicas) = replicas.upgrade() else {
+            return;
+        };
+        let Some(storage) = replicas.log_dirs.online().get(dir_index) else {
+            return;
+        };
         pause = scrub_step(state, &replicas, storage);
     }
 }
@@ -110,8 +124,12 @@ fn run_scrub_thread(state: &DirScrubState, replicas: &Weak<Replicas>, dir_index:
 fn scrub_step(state: &DirScrubState, replicas: &Replicas, storage: &Arc<Storage>) -> Duration {
     let config = replicas.node.config();
     let dir = &storage.dir;
-    let throttle =
-        Throttle::new(&state.stop, &replicas.node.env, dir, config.log_scrub_bytes_per_second);
+    let throttle = Throttle::new(
+        &state.stop,
+        &replicas.node.env,
+        dir,
+        config.log_scrub_bytes_per_second,
+    );
     examine_suspects(state, replicas, dir);
 
     let Some(interval) = config.log_scrub_interval_ms.map(Duration::from_millis) else {
@@ -121,7 +139,12 @@ fn scrub_step(state: &DirScrubState, replicas: &Replicas, storage: &Arc<Storage>
         return POLL_INTERVAL;
     }
 
-    let uptime = replicas.node.env.clock.monotonic().saturating_sub(state.started_at);
+    let uptime = replicas
+        .node
+        .env
+        .clock
+        .monotonic()
+        .saturating_sub(state.started_at);
     if uptime < STARTUP_DELAY.min(interval) || !state.scrubber.time_until_due(interval).is_zero() {
         return POLL_INTERVAL;
     }
@@ -131,7 +154,9 @@ fn scrub_step(state: &DirScrubState, replicas: &Replicas, storage: &Arc<Storage>
     let partitions_in_dir =
         partitions.filter(|partition| Arc::ptr_eq(partition.storage(), storage));
     let key = |partition: &Arc<Partition>| (partition.id().topic_id.0, partition.id().index);
-    let next_partitions = state.scrubber.next_logs(partitions_in_dir, key, PARTITIONS_PER_STEP);
+    let next_partitions = state
+        .scrubber
+        .next_logs(partitions_in_dir, key, PARTITIONS_PER_STEP);
     // The pass is complete.
     if next_partitions.is_empty() {
         state.scrubber.finish_pass();
@@ -141,7 +166,9 @@ fn scrub_step(state: &DirScrubState, replicas: &Replicas, storage: &Arc<Storage>
     for partition in next_partitions {
         let id = partition.id();
         match scrub_partition(replicas, dir, &partition, &throttle) {
-            Ok(report) => state.scrubber.record_checked(id.topic_id.0, id.index, report),
+            Ok(report) => state
+                .scrubber
+                .record_checked(id.topic_id.0, id.index, report),
             Err(ScrubError::Stopped) => break,
             Err(ScrubError::Storage(error)) => {
                 // `Closed` means that the topic was deleted, or that the failure was already reported.
@@ -150,7 +177,9 @@ fn scrub_step(state: &DirScrubState, replicas: &Replicas, storage: &Arc<Storage>
                         topic = %id.topic, partition = id.index, %error, "not checked for damage"
                     );
                 }
-                state.scrubber.record_checked(id.topic_id.0, id.index, ScrubReport::default());
+                state
+                    .scrubber
+                    .record_checked(id.topic_id.0, id.index, ScrubReport::default());
             }
         }
         examine_suspects(state, replicas, dir);
@@ -167,7 +196,11 @@ fn examine_suspects(state: &DirScrubState, replicas: &Replicas, dir: &LogDir) {
         UNLIMITED_RATE,
     )) > 0
     {
-        for partition in replicas.topics.topics().iter().flat_map(|topic| topic.local_partitions())
+        for partition in replicas
+            .topics
+            .topics()
+            .iter()
+            .flat_map(|topic| topic.local_partitions())
         {
             if let Some(log) = partition.log_if_open() {
                 report_if_damaged(replicas, &partition, &log);
@@ -191,7 +224,8 @@ fn scrub_partition(
     throttle: &dyn IoThrottle,
 ) -> Result<ScrubReport, ScrubError> {
     let scrub_log = |log: &log::Log| {
-        log.scrub(throttle).inspect(|_| report_if_damaged(replicas, partition, log))
+        log.scrub(throttle)
+            .inspect(|_| report_if_damaged(replicas, partition, log))
     };
     if let Some(log) = partition.log_if_open() {
         return scrub_log(&log);

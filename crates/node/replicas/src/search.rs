@@ -105,16 +105,20 @@ impl RecordSearch<'_> {
         partition: &Arc<Partition>,
         offsets: Range<Offset>,
     ) -> Result<SearchStep, PartitionReadError> {
-        let is_empty_closed_log =
-            partition.closed_log_offsets().is_some_and(|(start, end)| start >= end);
+        let is_empty_closed_log = partition
+            .closed_log_offsets()
+            .is_some_and(|(start, end)| start >= end);
         if is_empty_closed_log && partition.is_high_watermark_current() {
             return Ok(SearchStep::default());
         }
 
-        let log =
-            partition.log().map_err(|error| PartitionReadError::Storage(error.to_string()))?;
+        let log = partition
+            .log()
+            .map_err(|error| PartitionReadError::Storage(error.to_string()))?;
         if !partition.is_high_watermark_current() {
-            return Err(PartitionReadError::Partition(PartitionError::HighWatermarkUnknown));
+            return Err(PartitionReadError::Partition(
+                PartitionError::HighWatermarkUnknown,
+            ));
         }
 
         if self.isolation.may_miss_markers(&log) && partition.report_damage() {
@@ -123,20 +127,30 @@ impl RecordSearch<'_> {
 
         let end = self.isolation.readable_end(partition);
         let local_start = log.log_start();
-        let searched_range =
-            offsets.start.max(partition.log_start_given_local(local_start))..offsets.end.min(end);
-        let mut step = SearchStep { remaining: searched_range.clone(), ..SearchStep::default() };
+        let searched_range = offsets
+            .start
+            .max(partition.log_start_given_local(local_start))
+            ..offsets.end.min(end);
+        let mut step = SearchStep {
+            remaining: searched_range.clone(),
+            ..SearchStep::default()
+        };
         let look_up = |term, offsets| {
             log.look_up_key(term, &offsets, self.timestamps.clone(), self.direction)
         };
 
         // Tiered storage has no index.
-        let local_range =
-            searched_range.start.max(local_start).min(searched_range.end)..searched_range.end;
+        let local_range = searched_range
+            .start
+            .max(local_start)
+            .min(searched_range.end)..searched_range.end;
         // Each part is a range of offsets, and whether the index covers it.
         let mut parts = vec![(searched_range.start..local_range.start, false)];
         // The search's extra offset is scanned without the index, which may not list it.
-        match self.extra_offset.filter(|extra_offset| local_range.contains(extra_offset)) {
+        match self
+            .extra_offset
+            .filter(|extra_offset| local_range.contains(extra_offset))
+        {
             Some(extra_offset) => parts.extend([
                 (local_range.start..extra_offset, true),
                 (extra_offset..extra_offset.next(), false),
@@ -145,7 +159,12 @@ impl RecordSearch<'_> {
             None => parts.push((local_range, true)),
         }
 
-        let source = ScanSource { downloads, partition, log: &log, end };
+        let source = ScanSource {
+            downloads,
+            partition,
+            log: &log,
+            end,
+        };
         let mut parts = parts.into_iter();
         while let Some((part, is_indexed)) = self.direction.next_of(&mut parts) {
             let term = if is_indexed { self.index_term } else { None };
@@ -164,7 +183,10 @@ impl RecordSearch<'_> {
                 }
             }
         }
-        Ok(SearchStep { remaining: Range::default(), ..step })
+        Ok(SearchStep {
+            remaining: Range::default(),
+            ..step
+        })
     }
 
     fn match_limit(&self) -> usize {
@@ -245,14 +267,25 @@ impl RecordSearch<'_> {
         requested: &Range<Offset>,
         remaining: &Range<Offset>,
     ) -> Result<ScanWindow, PartitionReadError> {
-        let ScanSource { downloads, partition, log, end } = source;
+        let ScanSource {
+            downloads,
+            partition,
+            log,
+            end,
+        } = source;
         let storage_error = |error: &dyn Error| PartitionReadError::Storage(error.to_string());
-        let mut window =
-            ScanWindow { offsets: requested.start..requested.start, ..ScanWindow::default() };
+        let mut window = ScanWindow {
+            offsets: requested.start..requested.start,
+            ..ScanWindow::default()
+        };
         while window.offsets.end < requested.end && window.read_bytes < SEARCH_STEP_BYTES_MAX {
             let from = window.offsets.end;
             // For a single offset, one batch is enough. A read always returns its first batch.
-            let bytes_max = if requested.end - from > 1 { SCAN_READ_BYTES } else { 1 };
+            let bytes_max = if requested.end - from > 1 {
+                SCAN_READ_BYTES
+            } else {
+                1
+            };
             let (slice, remote_object) = match log.read(from, end, bytes_max) {
                 Ok(slice) => (slice, None),
                 Err(ReadError::OutOfRange { log_start, .. }) if from < log_start => {
@@ -292,7 +325,11 @@ impl RecordSearch<'_> {
             };
 
             // Without a batch, compaction has left nothing up to the end.
-            window.offsets.end = if batch_bytes.is_empty() { requested.end } else { from };
+            window.offsets.end = if batch_bytes.is_empty() {
+                requested.end
+            } else {
+                from
+            };
             for batch in batches(&batch_bytes) {
                 let batch = batch.map_err(|error| damage_error(&error))?;
                 let header = batch.header;
@@ -356,7 +393,11 @@ impl RecordSearch<'_> {
 
             // A copy, so that a small match does not keep a large batch in memory.
             let bytes = Bytes::copy_from_slice(&bytes[..bytes.len() - after_record.len()]);
-            window.entries.push_back(Entry { offset, timestamp, bytes });
+            window.entries.push_back(Entry {
+                offset,
+                timestamp,
+                bytes,
+            });
         }
         Ok(())
     }

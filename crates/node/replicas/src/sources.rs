@@ -33,8 +33,10 @@ pub fn remove_denied_dead_letters(
 ) -> Result<FetchResult, PartitionReadError> {
     let damage_error =
         |error| PartitionReadError::Damaged(format!("a batch from offset {from} on: {error}"));
-    let batch_bytes =
-        fetched.slice.load().map_err(|error| PartitionReadError::Storage(error.to_string()))?;
+    let batch_bytes = fetched
+        .slice
+        .load()
+        .map_err(|error| PartitionReadError::Storage(error.to_string()))?;
 
     let mut visible = Vec::new();
     let mut decompressed_bytes = 0;
@@ -44,19 +46,27 @@ pub fn remove_denied_dead_letters(
             fetched.is_size_limited = true;
             break;
         }
-        let batch = batch.map_err(BatchRewriteError::from).map_err(damage_error)?;
+        let batch = batch
+            .map_err(BatchRewriteError::from)
+            .map_err(damage_error)?;
         decompressed_bytes +=
             append_allowed_records(&mut visible, &batch, from, filter).map_err(damage_error)?;
         last_header = Some(batch.header);
     }
 
-    let Some(last_header) = last_header else { return Ok(fetched) };
+    let Some(last_header) = last_header else {
+        return Ok(fetched);
+    };
     if visible.is_empty() {
         visible = build_placeholder_batch(&last_header).map_err(damage_error)?;
         fetched.is_stand_in = true;
     }
     let regions = vec![Region::from_bytes(visible.into())];
-    fetched.slice = LogSlice { next_offset: last_header.next_offset(), regions, ..fetched.slice };
+    fetched.slice = LogSlice {
+        next_offset: last_header.next_offset(),
+        regions,
+        ..fetched.slice
+    };
     Ok(fetched)
 }
 
@@ -73,8 +83,9 @@ fn append_allowed_records(
         return Ok(0);
     }
 
-    let (selected, decompressed_bytes) =
-        filter_records(batch, from, |record| are_sources_allowed(filter, record.headers))?;
+    let (selected, decompressed_bytes) = filter_records(batch, from, |record| {
+        are_sources_allowed(filter, record.headers)
+    })?;
     visible.extend_from_slice(&selected);
     Ok(decompressed_bytes)
 }

@@ -32,7 +32,10 @@ impl LastBatch {
     /// The epoch and the checksum of the batch with this header.
     #[must_use]
     pub fn from_header(header: &BatchHeader) -> LastBatch {
-        LastBatch { epoch: header.leader_epoch.0, crc: header.crc }
+        LastBatch {
+            epoch: header.leader_epoch.0,
+            crc: header.crc,
+        }
     }
 }
 
@@ -136,8 +139,9 @@ fn read_stored_batches(
     let storage_error =
         |error: &dyn std::error::Error| PartitionReadError::Storage(error.to_string());
     // A closed log that has nothing to return need not be opened.
-    if let Some((start, end)) =
-        partition.closed_log_offsets().filter(|(start, end)| from == *end || start == end)
+    if let Some((start, end)) = partition
+        .closed_log_offsets()
+        .filter(|(start, end)| from == *end || start == end)
         && batch_to_verify.is_none()
         && partition.is_high_watermark_current()
     {
@@ -200,8 +204,12 @@ fn read_stored_batches(
         Some(_) if from <= start || is_damaged(from - 1) => true,
         Some(_) => !BatchHeader::parse(&batches_at(from - 1, 1)?).is_ok_and(is_expected_batch),
     };
-    let empty_result =
-        StoredBatches { has_diverged, start: start.0, end: end.0, ..StoredBatches::default() };
+    let empty_result = StoredBatches {
+        has_diverged,
+        start: start.0,
+        end: end.0,
+        ..StoredBatches::default()
+    };
     if has_diverged || from < start {
         return Ok(empty_result);
     }
@@ -221,6 +229,15 @@ fn read_stored_batches(
     let batches = batches_at(first_intact, RESPONSE_BYTES_MAX)?;
     // Computed after the batches are read, because the cleaner may have run just before that.
     let may_be_cleaned = log.config().cleanup.compact && from < log.active_base_offset();
-    let compacted_end = if may_be_cleaned { partition.high_watermark().0 } else { 0 };
-    Ok(StoredBatches { compacted_end, damaged, batches, ..empty_result })
+    let compacted_end = if may_be_cleaned {
+        partition.high_watermark().0
+    } else {
+        0
+    };
+    Ok(StoredBatches {
+        compacted_end,
+        damaged,
+        batches,
+        ..empty_result
+    })
 }

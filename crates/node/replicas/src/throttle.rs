@@ -58,16 +58,27 @@ impl<'a> Throttle<'a> {
         dir: &'a LogDir,
         bytes_per_second: f64,
     ) -> Throttle<'a> {
-        Throttle { stop, env, dir, bytes_per_second, step_start: Mutex::new(env.clock.monotonic()) }
+        Throttle {
+            stop,
+            env,
+            dir,
+            bytes_per_second,
+            step_start: Mutex::new(env.clock.monotonic()),
+        }
     }
 
     /// How long a background thread has to sleep after a step that processed `bytes` in `work_time`. That is the longest of what the rate limit demands, what the disk's budget for background work demands, and, while producers write, the step's own time up to `YIELD_MAX`.
     fn pause_after_step(&self, bytes: u64, work_time: Duration) -> Duration {
         let disk_budget = self.dir.disk_budget();
         let now = self.env.clock.monotonic();
-        let yield_time =
-            if disk_budget.is_busy(now) { work_time.min(YIELD_MAX) } else { Duration::ZERO };
-        let disk_pause = disk_budget.pause_after(bytes, work_time, now).max(yield_time);
+        let yield_time = if disk_budget.is_busy(now) {
+            work_time.min(YIELD_MAX)
+        } else {
+            Duration::ZERO
+        };
+        let disk_pause = disk_budget
+            .pause_after(bytes, work_time, now)
+            .max(yield_time);
         disk_pause.max(duration_at_rate(bytes, self.bytes_per_second).saturating_sub(work_time))
     }
 }
@@ -80,9 +91,14 @@ fn duration_at_rate(bytes: u64, bytes_per_second: f64) -> Duration {
 impl IoThrottle for Throttle<'_> {
     /// Sleeps after a step of `bytes` for as long as the limits demand. Returns false if the thread has to stop.
     fn continue_after(&self, bytes: u64) -> bool {
-        let work_time = self.env.clock.monotonic().saturating_sub(*self.step_start.lock());
-        let should_continue =
-            self.stop.sleep_unless_stopped(self.pause_after_step(bytes, work_time));
+        let work_time = self
+            .env
+            .clock
+            .monotonic()
+            .saturating_sub(*self.step_start.lock());
+        let should_continue = self
+            .stop
+            .sleep_unless_stopped(self.pause_after_step(bytes, work_time));
         *self.step_start.lock() = self.env.clock.monotonic();
         should_continue
     }

@@ -121,7 +121,9 @@ impl Tiers {
     /// Uploads records to tiered storage and deletes expired objects there, until the task is aborted. Without a bucket, it returns at once.
     #[env::boxed]
     pub async fn run(self: Arc<Tiers>) {
-        let Some(bucket) = self.replicas.downloads.bucket() else { return };
+        let Some(bucket) = self.replicas.downloads.bucket() else {
+            return;
+        };
         futures_util::future::join(self.run_sweep_loop(bucket), self.run_upload_loop(bucket)).await;
     }
 
@@ -167,14 +169,18 @@ impl Tiers {
             .iter()
             .filter(|topic| topic.config().log.tiering.is_some())
         {
-            let Some(generation) =
-                image.topic_by_id(topic.id).map(|topic_image| topic_image.tier_generation)
+            let Some(generation) = image
+                .topic_by_id(topic.id)
+                .map(|topic_image| topic_image.tier_generation)
             else {
                 continue;
             };
             jobs.extend(
-                topic.local_partitions().into_iter().filter(|partition| partition.is_leader()).map(
-                    |partition| TieringJob {
+                topic
+                    .local_partitions()
+                    .into_iter()
+                    .filter(|partition| partition.is_leader())
+                    .map(|partition| TieringJob {
                         leader_partition: partition_at_epoch(&partition),
                         state: job_states
                             .remove(&(partition.id().clone(), generation))
@@ -182,8 +188,7 @@ impl Tiers {
                         generation,
                         has_more: false,
                         partition,
-                    },
-                ),
+                    }),
             );
         }
         jobs
@@ -203,7 +208,13 @@ impl Tiers {
         // The metadata has the read-only setting of a copied cluster before this node's configuration does, so wait until it is applied.
         self.node().wait_until_applied().await;
         let may_write = self.may_write_bucket();
-        results.extend(self.sweep_status.lock().failure.clone().map(|error| Err(error.into())));
+        results.extend(
+            self.sweep_status
+                .lock()
+                .failure
+                .clone()
+                .map(|error| Err(error.into())),
+        );
         let if_missing = if may_write && !jobs.is_empty() {
             MissingPrefix::Create
         } else {
@@ -212,7 +223,8 @@ impl Tiers {
         match self.verify_cluster_prefix(bucket, if_missing).await {
             Ok(Some(cluster_prefix)) => {
                 let tasks = Vec::from_iter(
-                    jobs.iter_mut().map(|job| self.process_partition(cluster_prefix, job)),
+                    jobs.iter_mut()
+                        .map(|job| self.process_partition(cluster_prefix, job)),
                 );
                 results.extend(
                     futures_util::stream::iter(tasks)
@@ -247,18 +259,31 @@ impl Tiers {
         let node = self.node();
         if node.image().bucket_prefix().is_none() && if_missing == MissingPrefix::Create {
             let id = Uuid::from_bytes(node.env.random.id());
-            bucket.put_verified(&cluster_marker_key(&id.to_string()), Bytes::new()).await?;
+            bucket
+                .put_verified(&cluster_marker_key(&id.to_string()), Bytes::new())
+                .await?;
             submit_tier_change(node, TierOperation::ClaimPrefix(id))
                 .await
                 .map_err(TieringError::Transient)?;
             // Another node has registered its prefix first.
-            if node.image().bucket_prefix().is_some_and(|chosen_id| chosen_id != id) {
-                bucket.delete(&[cluster_marker_key(&id.to_string())]).await?;
+            if node
+                .image()
+                .bucket_prefix()
+                .is_some_and(|chosen_id| chosen_id != id)
+            {
+                bucket
+                    .delete(&[cluster_marker_key(&id.to_string())])
+                    .await?;
             }
         }
 
-        let Some(id) = node.image().bucket_prefix() else { return Ok(None) };
-        match bucket.get(&cluster_marker_key(&id.to_string()), MARKER_BYTES_MAX).await {
+        let Some(id) = node.image().bucket_prefix() else {
+            return Ok(None);
+        };
+        match bucket
+            .get(&cluster_marker_key(&id.to_string()), MARKER_BYTES_MAX)
+            .await
+        {
             Err(BucketError::Missing(marker)) => {
                 self.record_local_marker(MarkerState::Missing);
                 let reason = format!(
@@ -281,8 +306,10 @@ impl Tiers {
         cluster_prefix: Uuid,
         job: &mut TieringJob,
     ) -> Result<(), TieringError> {
-        let generation =
-            TierGeneration { topic: job.leader_partition.topic, number: job.generation };
+        let generation = TierGeneration {
+            topic: job.leader_partition.topic,
+            number: job.generation,
+        };
         let prefix_name = format!(
             "{}/{}",
             topic_prefix(cluster_prefix, generation),
@@ -361,9 +388,17 @@ impl Tiers {
         let partition = job.partition.clone();
         // Prefer `open_log`, which does not count as a use of the log and so does not keep it open.
         let task = self.replicas.cold_reads.run(move || {
-            work(&partition, &*partition.log_if_open().map_or_else(|| partition.log(), Ok)?)
+            work(
+                &partition,
+                &*partition
+                    .log_if_open()
+                    .map_or_else(|| partition.log(), Ok)?,
+            )
         });
-        match task.await.map_err(|error| TieringError::Transient(error.to_string()))? {
+        match task
+            .await
+            .map_err(|error| TieringError::Transient(error.to_string()))?
+        {
             Err(error)
                 if partition_at_epoch(&job.partition) != job.leader_partition
                     || job.partition.log_if_open().is_none() =>
@@ -377,7 +412,10 @@ impl Tiers {
 
 /// The prefix in the bucket of one generation of a topic's objects.
 fn topic_prefix(cluster_prefix: Uuid, generation: TierGeneration) -> String {
-    format!("{cluster_prefix}/{}-{}", generation.topic.0, generation.number)
+    format!(
+        "{cluster_prefix}/{}-{}",
+        generation.topic.0, generation.number
+    )
 }
 
 /// The prefix in the bucket of a partition's manifest, if it has one.
@@ -397,7 +435,11 @@ pub(crate) fn partition_at_epoch(partition: &Partition) -> PartitionAtEpoch {
 
 /// Submits a change of tiered storage to the controller, and returns once this node has applied it.
 pub(crate) async fn submit_tier_change(node: &Node, change: TierOperation) -> Result<(), String> {
-    match node.submit(Operation::Tier(change)).await.map_err(|error| error.to_string())? {
+    match node
+        .submit(Operation::Tier(change))
+        .await
+        .map_err(|error| error.to_string())?
+    {
         Outcome::Noted(result) => result.map_err(|rejection| rejection.to_string()),
         other => Err(format!("the metadata quorum has answered {other:?}")),
     }

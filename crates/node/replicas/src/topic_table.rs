@@ -98,14 +98,18 @@ impl TopicTable {
 
     /// Switches the producers' schema check on if `config` needs it. To be called before a topic gets these settings.
     pub(crate) fn enable_schema_check_for_topic(&self, config: &TopicConfig) {
-        self.may_demand_schemas
-            .fetch_or(config.requires_key_schema || config.requires_value_schema, Ordering::AcqRel);
+        self.may_demand_schemas.fetch_or(
+            config.requires_key_schema || config.requires_value_schema,
+            Ordering::AcqRel,
+        );
     }
 
     /// Switches the producers' schema check on if the broker's MQTT rules need it. To be called before the broker gets these settings.
     pub(crate) fn enable_schema_check_for_broker(&self, config: &config::BrokerConfig) {
-        self.may_demand_schemas
-            .fetch_or(crate::mqtt_key_check::is_check_needed(config), Ordering::AcqRel);
+        self.may_demand_schemas.fetch_or(
+            crate::mqtt_key_check::is_check_needed(config),
+            Ordering::AcqRel,
+        );
     }
 
     pub(crate) fn insert(&self, topic: Arc<Topic>) {
@@ -120,7 +124,11 @@ impl TopicTable {
         let mut maps = self.maps.write();
         let topic = maps.by_id.remove(&id)?;
         // A new topic may have taken the name meanwhile.
-        if maps.by_name.get(&topic.name).is_some_and(|topic_with_name| topic_with_name.id == id) {
+        if maps
+            .by_name
+            .get(&topic.name)
+            .is_some_and(|topic_with_name| topic_with_name.id == id)
+        {
             maps.by_name.remove(&topic.name);
         }
         Some(topic)
@@ -138,13 +146,23 @@ impl Topic {
     ) -> Topic {
         let config = ArcSwap::from_pointee(config);
         let partitions = ArcSwap::from_pointee(partitions);
-        Topic { id, name, internal, config, needs_maintenance: AtomicBool::new(false), partitions }
+        Topic {
+            id,
+            name,
+            internal,
+            config,
+            needs_maintenance: AtomicBool::new(false),
+            partitions,
+        }
     }
 
     /// The partition with this index, if this broker leads it. Otherwise the error says why it cannot serve the partition.
     pub fn leader_partition(&self, index: i32) -> Result<Arc<Partition>, PartitionError> {
         let partitions = self.partitions.load();
-        match usize::try_from(index).ok().and_then(|index| partitions.get(index)) {
+        match usize::try_from(index)
+            .ok()
+            .and_then(|index| partitions.get(index))
+        {
             Some(ReplicaLocation::Local(partition)) if partition.is_leader() => {
                 Ok(partition.clone())
             }
@@ -160,13 +178,21 @@ impl Topic {
     #[must_use]
     pub fn replica(&self, index: i32) -> Option<Arc<Partition>> {
         let partitions = self.partitions.load();
-        partitions.get(usize::try_from(index).ok()?)?.partition().cloned()
+        partitions
+            .get(usize::try_from(index).ok()?)?
+            .partition()
+            .cloned()
     }
 
     /// Every partition of which this broker has a replica, by index.
     #[must_use]
     pub fn local_partitions(&self) -> Vec<Arc<Partition>> {
-        self.partitions.load().iter().filter_map(ReplicaLocation::partition).cloned().collect()
+        self.partitions
+            .load()
+            .iter()
+            .filter_map(ReplicaLocation::partition)
+            .cloned()
+            .collect()
     }
 
     /// Where each partition is.

@@ -81,7 +81,10 @@ impl Replicas {
     pub async fn create_mqtt_topic(&self, name: &str) -> Vec<Result<CreatedTopic, TopicError>> {
         let config = self.node.config();
         let default_limit = config.topic_defaults.log.max_message_bytes;
-        let limit = config.mqtt.raised_batch_bytes().filter(|bytes| *bytes > default_limit);
+        let limit = config
+            .mqtt
+            .raised_batch_bytes()
+            .filter(|bytes| *bytes > default_limit);
         let limit = limit.map(|bytes| ("max.message.bytes".to_owned(), bytes.to_string()));
         let new_topic = CreateTopic {
             name: name.to_owned(),
@@ -89,7 +92,8 @@ impl Replicas {
             configs: limit.into_iter().collect(),
             ..CreateTopic::default()
         };
-        self.create_topics(vec![new_topic], &SubmitMode::Apply).await
+        self.create_topics(vec![new_topic], &SubmitMode::Apply)
+            .await
     }
 
     /// Creates topics independently of each other: checks each name and its settings, and submits the valid ones to the controller together. Returns a result for each topic, in order.
@@ -139,7 +143,9 @@ impl Replicas {
     pub fn check_new_name(&self, name: &str) -> Result<(), ControllerError> {
         check_topic_name(name)?;
         match self.node.image().topic(name) {
-            Some(_) => Err(ControllerError::TopicExists { name: name.to_owned() }),
+            Some(_) => Err(ControllerError::TopicExists {
+                name: name.to_owned(),
+            }),
             None => Ok(()),
         }
     }
@@ -156,7 +162,10 @@ impl Replicas {
     /// Like [`Replicas::auto_create`], for several topics. The results are in the order of the names.
     #[env::boxed]
     pub async fn auto_create_all(&self, names: &[String]) -> Vec<Result<CreatedTopic, TopicError>> {
-        let topics = names.iter().map(|name| self.auto_create_request(name)).collect();
+        let topics = names
+            .iter()
+            .map(|name| self.auto_create_request(name))
+            .collect();
         self.create_topics(topics, &SubmitMode::Apply).await
     }
 
@@ -166,7 +175,10 @@ impl Replicas {
         let (partitions, configs) = match name {
             OFFSETS_TOPIC => (
                 config.offsets_topic_num_partitions,
-                vec![("segment.bytes", config.offsets_topic_segment_bytes.to_string())],
+                vec![(
+                    "segment.bytes",
+                    config.offsets_topic_segment_bytes.to_string(),
+                )],
             ),
             TRANSACTION_STATE_TOPIC => state_topic_settings(config.transaction_state_topic),
             SHARE_STATE_TOPIC => state_topic_settings(config.share_state_topic),
@@ -174,12 +186,20 @@ impl Replicas {
             ACTORS_TOPIC => (config.nats.actor_partitions, Vec::new()),
             NOTIFY_TOPIC => (config.notify.partitions, Vec::new()),
             SCHEMAS_TOPIC => (1, Vec::new()),
-            _ => return CreateTopic { name: name.to_owned(), ..CreateTopic::default() },
+            _ => {
+                return CreateTopic {
+                    name: name.to_owned(),
+                    ..CreateTopic::default()
+                };
+            }
         };
         CreateTopic {
             name: name.to_owned(),
             partitions: Some(partitions),
-            configs: configs.into_iter().map(|(key, value)| (key.to_owned(), value)).collect(),
+            configs: configs
+                .into_iter()
+                .map(|(key, value)| (key.to_owned(), value))
+                .collect(),
             ..CreateTopic::default()
         }
     }
@@ -207,7 +227,11 @@ impl Replicas {
 
         TopicConfig::resolve(&config, &configs)?;
         let internal = is_internal(&topic.name);
-        let default_factor = if internal { None } else { config.default_replication_factor };
+        let default_factor = if internal {
+            None
+        } else {
+            config.default_replication_factor
+        };
         let replication_factor = topic.replication_factor.or(default_factor);
         // Unless the creator or the settings fix the replication factor, it grows as brokers join.
         let fixed_factor = replication_factor.is_some() || !topic.assignments.is_empty();
@@ -220,7 +244,9 @@ impl Replicas {
         } else {
             let assignments = topic.assignments.into_iter();
             Placement::Manual(
-                assignments.map(|(partition, nodes)| (partition, to_node_ids(nodes))).collect(),
+                assignments
+                    .map(|(partition, nodes)| (partition, to_node_ids(nodes)))
+                    .collect(),
             )
         };
         Ok(NewTopic {
@@ -276,29 +302,45 @@ impl Replicas {
         mode: &SubmitMode,
     ) -> Vec<Result<String, TopicError>> {
         if !self.node.config().delete_topic_enable {
-            return ids.iter().map(|_| Err(TopicError::DeletionDisabled)).collect();
+            return ids
+                .iter()
+                .map(|_| Err(TopicError::DeletionDisabled))
+                .collect();
         }
         let local_results = ids.iter().map(|_| None).collect();
-        let controller_results =
-            match self.node.submit(mode.wrap(Operation::DeleteTopics { ids })).await {
-                Ok(Outcome::TopicsDeleted(controller_results)) => Ok(controller_results),
-                Ok(other) => Err(QuorumUnavailable(format!("answered {other:?}"))),
-                Err(error) => Err(error),
-            };
+        let controller_results = match self
+            .node
+            .submit(mode.wrap(Operation::DeleteTopics { ids }))
+            .await
+        {
+            Ok(Outcome::TopicsDeleted(controller_results)) => Ok(controller_results),
+            Ok(other) => Err(QuorumUnavailable(format!("answered {other:?}"))),
+            Err(error) => Err(error),
+        };
         merge_results(local_results, controller_results)
     }
 }
 
 /// The partition count and the settings that the broker's configuration gives a coordinator's internal topic.
 fn state_topic_settings(topic: StateTopic) -> (i32, Vec<(&'static str, String)>) {
-    let min_in_sync = topic.min_isr.map(|min| ("min.insync.replicas", min.to_string()));
+    let min_in_sync = topic
+        .min_isr
+        .map(|min| ("min.insync.replicas", min.to_string()));
     let segments = ("segment.bytes", topic.segment_bytes.to_string());
-    (topic.num_partitions, min_in_sync.into_iter().chain([segments]).collect())
+    (
+        topic.num_partitions,
+        min_in_sync.into_iter().chain([segments]).collect(),
+    )
 }
 
 /// Logs that a topic setting was accepted but has no effect.
 pub fn warn_setting_without_effect(topic: &str, setting: &str, value: &str) {
-    tracing::warn!(topic, setting, value, "this topic setting of Kafka has no effect here");
+    tracing::warn!(
+        topic,
+        setting,
+        value,
+        "this topic setting of Kafka has no effect here"
+    );
 }
 
 /// Combines the results of a request for several topics. `local_results` has `None` for each topic that went to the controller. Each of these gets the next of `controller_results`, or the error of the whole submission.
@@ -307,9 +349,10 @@ fn merge_results<T>(
     controller_results: Result<Vec<Result<T, ControllerError>>, QuorumUnavailable>,
 ) -> Vec<Result<T, TopicError>> {
     let (mut controller_results, unavailable) = match controller_results {
-        Ok(controller_results) => {
-            (controller_results.into_iter(), QuorumUnavailable("no answer".into()))
-        }
+        Ok(controller_results) => (
+            controller_results.into_iter(),
+            QuorumUnavailable("no answer".into()),
+        ),
         Err(error) => (Vec::new().into_iter(), error),
     };
     local_results
@@ -332,7 +375,11 @@ impl Node {
     /// The number of replicas of a topic whose creator gave none. It grows as brokers join.
     #[must_use]
     pub fn default_replication_factor(&self) -> i16 {
-        let alive = self.image().brokers().filter(|broker| !broker.fenced).count();
+        let alive = self
+            .image()
+            .brokers()
+            .filter(|broker| !broker.fenced)
+            .count();
         i16::try_from(alive.clamp(1, COPIES_MAX)).unwrap_or(1)
     }
 }

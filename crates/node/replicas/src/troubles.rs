@@ -21,7 +21,9 @@ impl Replicas {
     /// Reports a storage problem of this node to the controller, which then moves leaders or replicas. Returns whether the controller has accepted it.
     pub(crate) async fn report_to_controller(&self, problem: ReplicaProblem) -> bool {
         let image = self.node.image();
-        let Some(registration) = image.broker(self.node.id) else { return false };
+        let Some(registration) = image.broker(self.node.id) else {
+            return false;
+        };
 
         let outcome = self
             .node
@@ -63,13 +65,15 @@ impl Replicas {
                     .take(PARTITIONS_PER_OPERATION_MAX),
             );
             if unrepaired != image.damaged_replicas(self.node.id) {
-                self.report_to_controller(ReplicaProblem::Unrepaired(unrepaired)).await;
+                self.report_to_controller(ReplicaProblem::Unrepaired(unrepaired))
+                    .await;
             }
 
             // The offline replicas can only change with the metadata.
             if !self.log_dirs.offline().is_empty() && checked_version != image.version() {
                 checked_version = image.version();
-                self.leave_in_sync_sets(self.offline_in_sync_replicas(&image)).await;
+                self.leave_in_sync_sets(self.offline_in_sync_replicas(&image))
+                    .await;
             }
             env::clock::sleep(DISK_CHECK_INTERVAL).await;
         }
@@ -80,18 +84,25 @@ impl Replicas {
         for dir in self.log_dirs.dirs() {
             dir.measure_space();
         }
-        let full_or_failed =
-            self.log_dirs.dirs().filter(|dir| dir.is_full() || dir.fatal_error().is_some());
+        let full_or_failed = self
+            .log_dirs
+            .dirs()
+            .filter(|dir| dir.is_full() || dir.fatal_error().is_some());
         let offline = self.log_dirs.offline().iter().filter_map(|dir| dir.id);
-        full_or_failed.map(|dir| dir.identity().directory_id).chain(offline).collect()
+        full_or_failed
+            .map(|dir| dir.identity().directory_id)
+            .chain(offline)
+            .collect()
     }
 
     /// This node's replicas that are in an in-sync set although their log directory could not be opened. They never fetch, so they cannot report themselves.
     fn offline_in_sync_replicas(&self, image: &Image) -> Vec<PartitionAtEpoch> {
         let partitions = image.topics().flat_map(|topic| {
-            (0..).zip(&topic.partitions).map(move |(partition_index, partition_image)| {
-                (topic, partition_index, partition_image)
-            })
+            (0..)
+                .zip(&topic.partitions)
+                .map(move |(partition_index, partition_image)| {
+                    (topic, partition_index, partition_image)
+                })
         });
         partitions
             .filter(|(topic, partition_index, partition_image)| {
@@ -110,8 +121,13 @@ impl Replicas {
     /// Takes this node's followers that cannot store records out of their in-sync sets, until the task is aborted.
     pub async fn report_stuck_followers(self: Arc<Replicas>) {
         loop {
-            self.leave_in_sync_sets(self.replicator.context.wait_for_unwritable_followers().await)
-                .await;
+            self.leave_in_sync_sets(
+                self.replicator
+                    .context
+                    .wait_for_unwritable_followers()
+                    .await,
+            )
+            .await;
             env::clock::sleep(REPORT_LINGER).await;
         }
     }
@@ -126,7 +142,8 @@ impl Replicas {
             partition.is_some_and(|partition| partition.isr.contains(&self.node.id))
         });
         for chunk in partitions.chunks(PARTITIONS_PER_OPERATION_MAX) {
-            self.report_to_controller(ReplicaProblem::Stuck(chunk.to_vec())).await;
+            self.report_to_controller(ReplicaProblem::Stuck(chunk.to_vec()))
+                .await;
         }
     }
 }

@@ -60,7 +60,8 @@ impl MaintenanceRequests {
 
     /// Requests a pass of log maintenance for all topics.
     pub fn request_for_all_topics(&self, closed_logs: ClosedLogs) {
-        self.open_compacted.fetch_or(closed_logs == ClosedLogs::OpenAll, Ordering::AcqRel);
+        self.open_compacted
+            .fetch_or(closed_logs == ClosedLogs::OpenAll, Ordering::AcqRel);
         self.all_topics.store(true, Ordering::Release);
         self.requested.notify_one();
     }
@@ -152,7 +153,11 @@ impl LogMaintenance {
             let has_changed = topic.take_needs_maintenance();
             self.apply_retention_to_topic(
                 &topic,
-                if has_changed { ClosedLogs::OpenAll } else { closed_logs },
+                if has_changed {
+                    ClosedLogs::OpenAll
+                } else {
+                    closed_logs
+                },
             );
         }
     }
@@ -192,7 +197,12 @@ impl LogMaintenance {
     /// Writes a checkpoint in every working log directory, after closing its idle logs if `idle_logs` says so. A requested pass must not close them, because it may have opened logs for the cleaner.
     fn checkpoint_all(&self, idle_logs: IdleLogs) {
         // Nothing more is written to a fenced directory, and the log already says why.
-        for dir in self.replicas.log_dirs.dirs().filter(|dir| dir.fatal_error().is_none()) {
+        for dir in self
+            .replicas
+            .log_dirs
+            .dirs()
+            .filter(|dir| dir.fatal_error().is_none())
+        {
             if idle_logs == IdleLogs::Close {
                 dir.close_idle_logs();
             }
@@ -216,8 +226,10 @@ impl LogMaintenance {
             Some(log) => log,
             None => {
                 let id = partition.id();
-                let closed_state =
-                    partition.storage().dir.closed_log_state(id.topic_id.0, id.index);
+                let closed_state = partition
+                    .storage()
+                    .dir
+                    .closed_log_state(id.topic_id.0, id.index);
                 let config = partition.config();
                 let opens_all = closed_logs == ClosedLogs::OpenAll;
                 let needs_opening = |log: log::ClosedLogState| {
@@ -280,7 +292,11 @@ impl Replicas {
             Some(_) => self.node.may_delete_segments(partition),
             None => self.node.may_apply_retention(partition),
         };
-        let limit = if may_delete { limit()? } else { log.log_start() };
+        let limit = if may_delete {
+            limit()?
+        } else {
+            log.log_start()
+        };
         log.apply_tiered_retention(limit, deletable_end)?;
         partition.announce_log_start();
         Ok(())
@@ -291,7 +307,10 @@ impl Replicas {
 fn reopen_period_for_cleaner_ms(config: &log::LogConfig, interval_ms: u64) -> u64 {
     let min_lag_ms = Some(config.min_compaction_lag_ms).filter(|min_lag_ms| *min_lag_ms > 0);
     let roll_ms = config.segment_ms.min(config.max_compaction_lag_ms);
-    roll_ms.min(min_lag_ms.unwrap_or(u64::MAX)).min(REOPEN_PERIOD_MAX_MS).max(interval_ms.max(1))
+    roll_ms
+        .min(min_lag_ms.unwrap_or(u64::MAX))
+        .min(REOPEN_PERIOD_MAX_MS)
+        .max(interval_ms.max(1))
 }
 
 /// Whether a period has ended during the last `interval_ms`. The periods last `period_ms`, and their boundaries are shifted by `jitter`.
@@ -308,7 +327,9 @@ mod tests {
 
     fn turns(period_ms: u64, spread: u64) -> usize {
         let rounds = (0..288).map(|round| 1_767_225_600_000 + round * 5 * 60_000);
-        rounds.filter(|now| has_period_ended(*now, 5 * MINUTE, period_ms, spread)).count()
+        rounds
+            .filter(|now| has_period_ended(*now, 5 * MINUTE, period_ms, spread))
+            .count()
     }
 
     #[test]
@@ -326,7 +347,10 @@ mod tests {
             )
         };
         let together = (0..7200).filter(|spread| at(*spread)).count();
-        assert!((50..150).contains(&together), "{together} of 7,200 in one round");
+        assert!(
+            (50..150).contains(&together),
+            "{together} of 7,200 in one round"
+        );
     }
 
     #[test]
@@ -340,11 +364,17 @@ mod tests {
             reopen_period_for_cleaner_ms(&log::LogConfig::default(), 5 * MINUTE),
             REOPEN_PERIOD_MAX_MS
         );
-        assert_eq!(reopen_period_for_cleaner_ms(&config(60 * MINUTE, 0), 5 * MINUTE), 60 * MINUTE);
+        assert_eq!(
+            reopen_period_for_cleaner_ms(&config(60 * MINUTE, 0), 5 * MINUTE),
+            60 * MINUTE
+        );
         assert_eq!(
             reopen_period_for_cleaner_ms(&config(60 * MINUTE, 10 * MINUTE), 5 * MINUTE),
             10 * MINUTE
         );
-        assert_eq!(reopen_period_for_cleaner_ms(&config(1, 0), 5 * MINUTE), 5 * MINUTE);
+        assert_eq!(
+            reopen_period_for_cleaner_ms(&config(1, 0), 5 * MINUTE),
+            5 * MINUTE
+        );
     }
 }

@@ -24,7 +24,10 @@ pub(crate) struct VisibleSlice {
 impl VisibleSlice {
     /// A slice that has no hidden records.
     pub fn from_slice(slice: LogSlice) -> VisibleSlice {
-        VisibleSlice { slice, is_stand_in: false }
+        VisibleSlice {
+            slice,
+            is_stand_in: false,
+        }
     }
 }
 
@@ -41,8 +44,9 @@ pub(crate) fn remove_hidden_records(
         |error| PartitionReadError::Damaged(format!("a batch from offset {from} on: {error}"));
     let mut output = VisibleBatches::default();
     loop {
-        let batch_bytes =
-            slice.load().map_err(|error| PartitionReadError::Storage(error.to_string()))?;
+        let batch_bytes = slice
+            .load()
+            .map_err(|error| PartitionReadError::Storage(error.to_string()))?;
         let aborted = find_aborted(&slice)?;
         if aborted.is_empty()
             && batches(&batch_bytes)
@@ -55,7 +59,11 @@ pub(crate) fn remove_hidden_records(
             batches(&batch_bytes).try_for_each(|batch| output.add_batch(&batch?, from, &aborted));
         if let Some((start, next)) = output.offsets {
             // The next read reports damage after these records.
-            return Ok(VisibleSlice::from_slice(slice_from_bytes(output.bytes, start, next)));
+            return Ok(VisibleSlice::from_slice(slice_from_bytes(
+                output.bytes,
+                start,
+                next,
+            )));
         }
 
         copy_result.map_err(damage_error)?;
@@ -74,9 +82,15 @@ pub(crate) fn remove_hidden_records(
         return Ok(VisibleSlice::from_slice(LogSlice::empty(from)));
     };
     let stand_in_batch = build_placeholder_batch(&last_header).map_err(damage_error)?;
-    let slice =
-        slice_from_bytes(stand_in_batch, last_header.last_offset(), last_header.next_offset());
-    Ok(VisibleSlice { slice, is_stand_in: true })
+    let slice = slice_from_bytes(
+        stand_in_batch,
+        last_header.last_offset(),
+        last_header.next_offset(),
+    );
+    Ok(VisibleSlice {
+        slice,
+        is_stand_in: true,
+    })
 }
 
 /// Collects copies of batches without their hidden records.
@@ -136,7 +150,9 @@ fn slice_from_bytes(batches: Vec<u8>, start: Offset, next: Offset) -> LogSlice {
 /// Whether the batch belongs to one of the `aborted` transactions, which are sorted by producer id and last offset.
 #[must_use]
 pub fn is_aborted(header: &BatchHeader, aborted: &[AbortedTransaction]) -> bool {
-    let Some(producer) = header.producer_id else { return false };
+    let Some(producer) = header.producer_id else {
+        return false;
+    };
     if !header.attributes.is_transactional() {
         return false;
     }
@@ -162,7 +178,12 @@ pub(crate) fn collapse_empty_batches(slice: &mut LogSlice) {
     let buffers = Vec::from_iter(buffers);
     let all_batches = || buffers.iter().flat_map(|bytes| batches(bytes).flatten());
     let is_empty = |batch: &Batch<'_>| batch.header.record_count == 0;
-    let is_followed_by_empty = || all_batches().skip(1).map(|next| is_empty(&next)).chain([false]);
+    let is_followed_by_empty = || {
+        all_batches()
+            .skip(1)
+            .map(|next| is_empty(&next))
+            .chain([false])
+    };
     let batches_with_redundancy = || {
         all_batches()
             .zip(is_followed_by_empty())
@@ -174,7 +195,10 @@ pub(crate) fn collapse_empty_batches(slice: &mut LogSlice) {
                 .filter(|(is_redundant, _)| !is_redundant)
                 .map(|(_, batch)| batch.bytes),
         );
-        slice.regions.splice(..buffers.len(), [Region::from_bytes(retained.concat().into())]);
+        slice.regions.splice(
+            ..buffers.len(),
+            [Region::from_bytes(retained.concat().into())],
+        );
     }
 }
 
@@ -187,8 +211,10 @@ mod tests {
     #[test]
     fn only_the_last_of_adjacent_empty_batches_stays() {
         let batch = |(record_count, offset)| {
-            let bytes =
-                BatchBuilder::new(Codec::None).push(Timestamp(1), None, None, &[]).build().unwrap();
+            let bytes = BatchBuilder::new(Codec::None)
+                .push(Timestamp(1), None, None, &[])
+                .build()
+                .unwrap();
             let header = BatchHeader {
                 record_count,
                 base_offset: Offset(offset),
@@ -196,7 +222,12 @@ mod tests {
             };
             [&header.to_bytes()[..], &bytes[records::HEADER_LEN..]].concat()
         };
-        let stored = Vec::from_iter([0, 0, 0, 1, 0, 1, 0, 0].into_iter().zip(0..).flat_map(batch));
+        let stored = Vec::from_iter(
+            [0, 0, 0, 1, 0, 1, 0, 0]
+                .into_iter()
+                .zip(0..)
+                .flat_map(batch),
+        );
         let mut slice = slice_from_bytes(stored, Offset(0), Offset(8));
 
         collapse_empty_batches(&mut slice);

@@ -36,8 +36,12 @@ impl WatermarkTasks {
     /// Saves the high watermarks to disk whenever they have moved, at most once a second. Also resets the log cleaner's progress for replicas whose committed records were truncated. Sleeps on a node without replicated partitions.
     pub async fn run_checkpoint_loop(self: Arc<WatermarkTasks>) {
         loop {
-            let truncated_partitions =
-                self.replicas.replicator.context.wait_for_replicated_commit().await;
+            let truncated_partitions = self
+                .replicas
+                .replicator
+                .context
+                .wait_for_replicated_commit()
+                .await;
             let tasks = self.clone();
             let start_time = self.node.env.clock.monotonic();
             let save = move || {
@@ -65,7 +69,11 @@ impl WatermarkTasks {
 
     /// Writes the high watermarks and the broker epoch to each log directory, unless the cluster has only this node. It blocks.
     pub fn save_high_watermarks(&self) {
-        let broker_epoch = self.node.image().broker(self.node.id).map(|broker| broker.epoch);
+        let broker_epoch = self
+            .node
+            .image()
+            .broker(self.node.id)
+            .map(|broker| broker.epoch);
         if self.node.quorum.is_alone() {
             return;
         }
@@ -87,8 +95,12 @@ impl WatermarkTasks {
         &self,
         storage: &Arc<Storage>,
     ) -> impl Iterator<Item = ((uuid::Uuid, i32), records::Offset)> {
-        let replicas =
-            self.replicas.topics.topics().into_iter().flat_map(|topic| topic.local_partitions());
+        let replicas = self
+            .replicas
+            .topics
+            .topics()
+            .into_iter()
+            .flat_map(|topic| topic.local_partitions());
         replicas
             .filter(|replica| Arc::ptr_eq(replica.storage(), storage) && !replica.is_stopped())
             .map(|replica| {
@@ -103,10 +115,18 @@ impl WatermarkTasks {
     /// Tells the controller of leaders that lack records which a follower on this node has committed, so that it deposes them. Retries each report until it is accepted, and runs until the task is aborted.
     pub async fn report_diverged_leaders(self: Arc<WatermarkTasks>) {
         loop {
-            let partitions = self.replicas.replicator.context.wait_for_election_requests().await;
+            let partitions = self
+                .replicas
+                .replicator
+                .context
+                .wait_for_election_requests()
+                .await;
             while !partitions.is_empty() {
-                let broker_epoch =
-                    self.node.image().broker(self.node.id).map_or(-1, |broker| broker.epoch);
+                let broker_epoch = self
+                    .node
+                    .image()
+                    .broker(self.node.id)
+                    .map_or(-1, |broker| broker.epoch);
                 let dispute = Operation::DeposeLeaders {
                     node: self.node.id,
                     broker_epoch,
@@ -130,7 +150,9 @@ impl WatermarkTasks {
             if self.node.quorum.is_alone() {
                 continue;
             }
-            for offsets in self.unreported_compacted_offsets().chunks(PARTITIONS_PER_OPERATION_MAX)
+            for offsets in self
+                .unreported_compacted_offsets()
+                .chunks(PARTITIONS_PER_OPERATION_MAX)
             {
                 // After a failure, the next iteration tries again.
                 let _ = self
@@ -153,19 +175,27 @@ impl WatermarkTasks {
             .into_iter()
             .filter(|topic| topic.config().log.cleanup.compact);
 
-        let offsets = topics.flat_map(|topic| topic.local_partitions()).filter_map(|replica| {
-            let topic = replica.id().topic_id;
-            let partition = replica.id().index;
-            let partition_image = image.topic_by_id(topic)?.partition(partition)?;
-            let offset = replica.log_if_open()?.cleaned_end()?.min(replica.high_watermark());
-            let leads_with_full_isr =
-                partition_image.leader == Some(self.node.id) && partition_image.is_fully_in_sync();
-            let leader_partition =
-                PartitionAtEpoch { topic, partition, leader_epoch: partition_image.leader_epoch.0 };
-            // `settled` is the offset that the metadata has so far.
-            (leads_with_full_isr && offset > partition_image.election_state.replicated_offset())
-                .then_some((leader_partition, offset.0))
-        });
+        let offsets = topics
+            .flat_map(|topic| topic.local_partitions())
+            .filter_map(|replica| {
+                let topic = replica.id().topic_id;
+                let partition = replica.id().index;
+                let partition_image = image.topic_by_id(topic)?.partition(partition)?;
+                let offset = replica
+                    .log_if_open()?
+                    .cleaned_end()?
+                    .min(replica.high_watermark());
+                let leads_with_full_isr = partition_image.leader == Some(self.node.id)
+                    && partition_image.is_fully_in_sync();
+                let leader_partition = PartitionAtEpoch {
+                    topic,
+                    partition,
+                    leader_epoch: partition_image.leader_epoch.0,
+                };
+                // `settled` is the offset that the metadata has so far.
+                (leads_with_full_isr && offset > partition_image.election_state.replicated_offset())
+                    .then_some((leader_partition, offset.0))
+            });
         offsets.collect()
     }
 }

@@ -69,7 +69,11 @@ pub(crate) fn parse_is_quorum(default_type: &str) -> Result<bool> {
 
 /// Returns the name of the type that a virtual host gives to new queues which specify none.
 pub(crate) fn default_queue_type_name(topology: &Topology, vhost: &str) -> &'static str {
-    if topology.has_quorum_default(vhost) { "quorum" } else { "classic" }
+    if topology.has_quorum_default(vhost) {
+        "quorum"
+    } else {
+        "classic"
+    }
 }
 
 /// The lists leave out the virtual hosts, exchanges, bindings and queues that the caller may not describe.
@@ -90,8 +94,10 @@ impl AmqpAgent {
     /// Fails if `vhost` names a virtual host that does not exist. `None` stands for all virtual hosts, and passes.
     pub(crate) fn require_vhost_exists(&self, vhost: Option<&str>) -> Result<()> {
         let exists = vhost.is_none_or(|name| self.gateway().image().topology().has_host(name));
-        gateway::Kind::NotFound
-            .ensure(exists, format_args!("vhost {} not found", vhost.unwrap_or_default()))
+        gateway::Kind::NotFound.ensure(
+            exists,
+            format_args!("vhost {} not found", vhost.unwrap_or_default()),
+        )
     }
 
     /// Lists the virtual hosts that the caller may describe.
@@ -117,7 +123,9 @@ impl AmqpAgent {
         self.audit(
             "AddVirtualHost",
             vhost,
-            self.queue_manager.change_topology(TopologyRequest::AddHost(vhost.into())).await,
+            self.queue_manager
+                .change_topology(TopologyRequest::AddHost(vhost.into()))
+                .await,
         )
     }
 
@@ -142,7 +150,9 @@ impl AmqpAgent {
         self.audit(
             "DeleteVirtualHost",
             vhost,
-            self.queue_manager.change_topology(TopologyRequest::DeleteHost(vhost.into())).await,
+            self.queue_manager
+                .change_topology(TopologyRequest::DeleteHost(vhost.into()))
+                .await,
         )
     }
 
@@ -179,7 +189,9 @@ impl AmqpAgent {
                     }
                 }
         });
-        Ok(visible_bindings.map(|binding| (&**binding).into()).collect())
+        Ok(visible_bindings
+            .map(|binding| (&**binding).into())
+            .collect())
     }
 
     /// Lists up to `count` queues that the caller may describe and whose names begin with `prefix`, with their message counts. `after` is the paging cursor: the virtual host and the name of the last queue on the previous page.
@@ -191,7 +203,10 @@ impl AmqpAgent {
         count: usize,
     ) -> Result<Vec<QueueView>> {
         self.require_vhost_exists(vhost)?;
-        let is_listed = |Name { host: queue_vhost, local: queue_name }: &Name| {
+        let is_listed = |Name {
+                             host: queue_vhost,
+                             local: queue_name,
+                         }: &Name| {
             vhost.is_none_or(|vhost| **queue_vhost == *vhost)
                 && queue_name.starts_with(prefix)
                 && (&**queue_vhost, &**queue_name) > after
@@ -205,14 +220,20 @@ impl AmqpAgent {
             .filter(|queue| is_listed(&queue.declaration.name))
             // One more than a full page tells the caller that another page follows.
             .take(count.min(LISTED_QUEUES_MAX + 1));
-        let pending_views: Vec<_> =
-            page.map(|queue| self.build_queue_view(queue.clone())).collect();
-        Ok(stream::iter(pending_views).buffered(LISTED_QUEUES_MAX + 1).collect().await)
+        let pending_views: Vec<_> = page
+            .map(|queue| self.build_queue_view(queue.clone()))
+            .collect();
+        Ok(stream::iter(pending_views)
+            .buffered(LISTED_QUEUES_MAX + 1)
+            .collect()
+            .await)
     }
 
     /// Describes one queue with its message counts, if the caller has permission.
     pub async fn describe_queue(&self, vhost: &str, name: &str) -> Result<QueueView> {
-        let queue = self.connect_as_operator(vhost)?.authorized_queue(name, Action::Describe)?;
+        let queue = self
+            .connect_as_operator(vhost)?
+            .authorized_queue(name, Action::Describe)?;
         Ok(self.build_queue_view(queue).await)
     }
 
@@ -220,7 +241,12 @@ impl AmqpAgent {
     pub(crate) async fn build_queue_view(&self, queue: Arc<Queue>) -> QueueView {
         let depth = timeout(
             QUEUE_STATS_TIMEOUT,
-            self.queue_manager.sum_depth(&queue, QueueRequest::Count { is_client_use: false }),
+            self.queue_manager.sum_depth(
+                &queue,
+                QueueRequest::Count {
+                    is_client_use: false,
+                },
+            ),
         )
         .await;
         let declaration = &queue.declaration;
@@ -229,7 +255,10 @@ impl AmqpAgent {
             is_exclusive: declaration.owner.is_some(),
             topic: queue_topic_name(&declaration.name.host, &declaration.name.local),
             owns_topic: queue.owns_topic,
-            policy: queue.policy.as_ref().map(|policy| policy.name.local.to_string()),
+            policy: queue
+                .policy
+                .as_ref()
+                .map(|policy| policy.name.local.to_string()),
             depth: depth.and_then(Result::ok),
         }
     }
@@ -244,7 +273,9 @@ impl AmqpAgent {
         let connection = self.connect_as_operator(vhost)?;
         // The deletion itself accepts a missing queue, but an operator should get an error.
         connection.authorized_queue(name, Action::Delete)?;
-        connection.delete_queue_with(name, DeleteConditions::NONE).await
+        connection
+            .delete_queue_with(name, DeleteConditions::NONE)
+            .await
     }
 
     /// Deletes an exchange with its bindings.
@@ -252,7 +283,9 @@ impl AmqpAgent {
         let connection = self.connect_as_operator(vhost)?;
         // The deletion itself accepts a missing exchange, but an operator should get an error.
         connection.authorized_exchange(name, Action::Delete)?;
-        connection.delete_exchange(name, DeleteConditions::NONE).await
+        connection
+            .delete_exchange(name, DeleteConditions::NONE)
+            .await
     }
 
     /// Returns the offset ranges of `topic` that its AMQP queue has finished consuming, so that the dead-letter tools do not treat those records as open. The result is empty if the topic has no queue. The gateway has already checked the caller's permission.
@@ -261,7 +294,8 @@ impl AmqpAgent {
         topic: Arc<TopicImage>,
     ) -> Result<ConsumedDeadLetters> {
         let topic_holds = |content| {
-            self.topics_by_dead_letter_content(|other| other == content).contains(&*topic.name)
+            self.topics_by_dead_letter_content(|other| other == content)
+                .contains(&*topic.name)
         };
         let mut consumed = ConsumedDeadLetters {
             offsets: Vec::new(),
@@ -270,24 +304,35 @@ impl AmqpAgent {
         if topic_holds(DeadLetterContent::Retried) {
             // A retry queue sends all its messages back by itself, so none of them is an open dead letter.
             let partitions = (0..).take(topic.partitions.len());
-            consumed.offsets.extend(partitions.map(|partition| (partition, 0..i64::MAX)));
+            consumed
+                .offsets
+                .extend(partitions.map(|partition| (partition, 0..i64::MAX)));
             return Ok(consumed);
         }
 
-        let queue = self.gateway().image().topology().queue_of(topic.id).cloned();
+        let queue = self
+            .gateway()
+            .image()
+            .topology()
+            .queue_of(topic.id)
+            .cloned();
         // A queue on the dead-letter topic of a consumer group only reads that topic, so its progress does not count.
         let queue = queue.filter(|queue| {
             queue.owns_topic || self.all_dead_letter_topics().contains(&*topic.name)
         });
 
         // Without the internal topic for the state of queues, no queue has stored any progress.
-        let Some(queue) = queue else { return Ok(consumed) };
+        let Some(queue) = queue else {
+            return Ok(consumed);
+        };
         if self.gateway().topic(SHARE_STATE_TOPIC).is_err() {
             return Ok(consumed);
         }
 
         // This also opens the queue, which loads its progress.
-        let count = QueueRequest::Count { is_client_use: false };
+        let count = QueueRequest::Count {
+            is_client_use: false,
+        };
         let depth = self.queue_manager.sum_depth(&queue, count).await?;
         // The topology cannot tell a delay before a work queue from a TTL before a dead-letter queue. A consumer can.
         consumed.includes_expired |=
@@ -301,7 +346,9 @@ impl AmqpAgent {
                 .done_offsets(&queue, partition)
                 .await?;
             consumed.offsets.extend(
-                done_ranges.into_iter().map(|range| (partition, range.start.0..range.end.0)),
+                done_ranges
+                    .into_iter()
+                    .map(|range| (partition, range.start.0..range.end.0)),
             );
         }
         Ok(consumed)
@@ -311,7 +358,10 @@ impl AmqpAgent {
     #[must_use]
     pub fn redrivable_dead_letter_topics(&self) -> BTreeSet<String> {
         self.topics_by_dead_letter_content(|content| {
-            !matches!(content, DeadLetterContent::Retried | DeadLetterContent::Delayed)
+            !matches!(
+                content,
+                DeadLetterContent::Retried | DeadLetterContent::Delayed
+            )
         })
     }
 
@@ -323,7 +373,10 @@ impl AmqpAgent {
     /// Returns the topics of the queues whose dead letters can be failed messages, as opposed to delayed or retried ones.
     pub(crate) fn failed_message_topics(&self) -> BTreeSet<String> {
         self.topics_by_dead_letter_content(|content| {
-            matches!(content, DeadLetterContent::Expired | DeadLetterContent::Failed)
+            matches!(
+                content,
+                DeadLetterContent::Expired | DeadLetterContent::Failed
+            )
         })
     }
 
@@ -338,6 +391,8 @@ impl AmqpAgent {
         let visible_queues = dead_letter_queues.filter(|((vhost, name), content)| {
             matches_content(*content) && self.can_describe_queue(vhost, name)
         });
-        visible_queues.map(|((vhost, name), _)| queue_topic_name(vhost, name)).collect()
+        visible_queues
+            .map(|((vhost, name), _)| queue_topic_name(vhost, name))
+            .collect()
     }
 }

@@ -25,6 +25,9 @@ impl AmqpAgent {
     /// Wraps an agent. [`crate::attach`] must have been called for its gateway.
     #[must_use]
     pub fn new(agent: Agent) -> AmqpAgent {
-        AmqpAgent { queue_manager: agent.gateway().extension(), agent }
+        AmqpAgent {
+            queue_manager: agent.gateway().extension(),
+            agent,
+        }
     }
 }

@@ -54,19 +54,25 @@ pub use self::server::{listen, service};
 /// Starts what every node runs for AMQP queues, and registers it with the gateway: request handlers, maintenance, diagnostics and metrics. Any node may lead a queue's partition, so that does not depend on a listener.
 pub fn attach(gateway: &Gateway) {
     let internal_client = gateway.internal_client();
-    let queue_manager =
-        Arc::new(QueueManager::new(internal_client.clone(), gateway.connections().clone()));
+    let queue_manager = Arc::new(QueueManager::new(
+        internal_client.clone(),
+        gateway.connections().clone(),
+    ));
     queue_manager.register_rpc_handlers();
     internal_client.spawn(queue_manager.clone().run_maintenance());
     gateway.attach_extension(&queue_manager);
     insight::register_protocol(
         gateway,
-        Arc::new(driver::inspect::QueueInspector { queue_manager: queue_manager.clone() }),
+        Arc::new(driver::inspect::QueueInspector {
+            queue_manager: queue_manager.clone(),
+        }),
     );
 
     // The first poll tells all connections to end. The rest of the future only waits, so it can be dropped.
     internal_client.on_fenced(move || {
-        _ = queue_manager.close_all_connections(Eviction::Lost).now_or_never();
+        _ = queue_manager
+            .close_all_connections(Eviction::Lost)
+            .now_or_never();
     });
     gateway.attach_extension(&Arc::new(DeadLetterQueueHooks {
         topics: |agent| AmqpAgent::new(agent).redrivable_dead_letter_topics(),
@@ -79,19 +85,37 @@ pub fn attach(gateway: &Gateway) {
 
 /// Records a listener, so that RabbitMQ's management API can list it. `protocol` is RabbitMQ's name for it without TLS, such as `amqp` or `http`.
 pub fn register_listener(gateway: &Gateway, protocol: &str, listener: &Listener, tls: Tls) {
-    let Ok(address) = listener.local_address() else { return };
-    let tls_protocol =
-        if protocol == "http" { "https".to_owned() } else { format!("{protocol}/ssl") };
-    let protocol = if tls == Tls::Required { tls_protocol } else { protocol.to_owned() };
-    gateway.extension::<QueueManager>().listeners.lock().push(ListenerInfo { protocol, address });
+    let Ok(address) = listener.local_address() else {
+        return;
+    };
+    let tls_protocol = if protocol == "http" {
+        "https".to_owned()
+    } else {
+        format!("{protocol}/ssl")
+    };
+    let protocol = if tls == Tls::Required {
+        tls_protocol
+    } else {
+        protocol.to_owned()
+    };
+    gateway
+        .extension::<QueueManager>()
+        .listeners
+        .lock()
+        .push(ListenerInfo { protocol, address });
 }
 
 /// Closes all AMQP and STOMP connections because the node stops. Returns once they have ended, or after some seconds.
 pub async fn close_connections(gateway: &Gateway) {
     let queue_manager = gateway.extension::<QueueManager>();
     // A node without its cluster cannot store anything, so its connections get only the time to send a close frame.
-    let close_timeout =
-        gateway.unavailable_reason().map_or(UNAVAILABLE_TIME_MAX, |_| UNAVAILABLE_TIME_MAX / 16);
-    timeout(close_timeout, queue_manager.close_all_connections(Eviction::Stopping)).await;
+    let close_timeout = gateway
+        .unavailable_reason()
+        .map_or(UNAVAILABLE_TIME_MAX, |_| UNAVAILABLE_TIME_MAX / 16);
+    timeout(
+        close_timeout,
+        queue_manager.close_all_connections(Eviction::Stopping),
+    )
+    .await;
     timeout(LAST_READS_WAIT, queue_manager.wait_for_no_ack_sockets()).await;
 }

@@ -51,7 +51,10 @@ fn routes() -> Vec<Route> {
             |_| {},
             handler,
         );
-        Route { body_bytes_max: http::limits::RECORDS_BYTES_MAX, ..route }
+        Route {
+            body_bytes_max: http::limits::RECORDS_BYTES_MAX,
+            ..route
+        }
     };
     ["GET", "PUT", "POST", "DELETE"].map(route).into()
 }
@@ -67,7 +70,10 @@ fn error_response(Error { code, message, .. }: Error) -> Response {
             (StatusCode::BAD_REQUEST, OUT_OF_RANGE)
         }
         Code::Invalid | Code::Conflict => (StatusCode::BAD_REQUEST, "bad_request"),
-        _ => (code.status(), code.status().canonical_reason().unwrap_or_default()),
+        _ => (
+            code.status(),
+            code.status().canonical_reason().unwrap_or_default(),
+        ),
     };
     json(status, &json!({ "error": error, "reason": message }))
 }
@@ -89,10 +95,16 @@ async fn handle_request(call: Call, body: Bytes) -> Result<Response> {
         .split('/')
         .skip(2)
         .map(|segment| percent_decode_str(segment).decode_utf8());
-    let segments: Vec<_> = segments.collect::<std::result::Result<_, _>>().map_err(invalid)?;
+    let segments: Vec<_> = segments
+        .collect::<std::result::Result<_, _>>()
+        .map_err(invalid)?;
     let path = Vec::from_iter(segments.iter().map(|segment| &**segment));
     // Some tools put a UTF-8 byte order mark before the JSON.
-    let body = match body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&body).trim_ascii() {
+    let body = match body
+        .strip_prefix(b"\xef\xbb\xbf")
+        .unwrap_or(&body)
+        .trim_ascii()
+    {
         [] => json!({}),
         text => Json::Object(
             serde_json::from_slice(text)
@@ -105,8 +117,14 @@ async fn handle_request(call: Call, body: Bytes) -> Result<Response> {
         query: http::exchange::parse_query(&call.head)?,
         body,
     };
-    let method = if call.head.method == Method::HEAD { "GET" } else { call.head.method.as_str() };
-    request.dispatch(method, path.strip_suffix(&[""]).unwrap_or(&path)).await
+    let method = if call.head.method == Method::HEAD {
+        "GET"
+    } else {
+        call.head.method.as_str()
+    };
+    request
+        .dispatch(method, path.strip_suffix(&[""]).unwrap_or(&path))
+        .await
 }
 
 impl ManagementRequest {

@@ -125,15 +125,19 @@ impl DispatchInfo {
 
 /// Returns the TTL that a message sets with its `expiration` property, if any. Fails with RabbitMQ's text if that is invalid.
 pub(crate) fn expiration_ms(properties: &Properties<'_>) -> Result<Option<i64>> {
-    let Some(text) = properties.expiration else { return Ok(None) };
+    let Some(text) = properties.expiration else {
+        return Ok(None);
+    };
     let reason = match parse_number::<i64>(Some(text)) {
         Some(ms @ 0..=EXPIRATION_MS_MAX) => return Ok(Some(ms)),
         Some(ms @ ..0) => format!("{{value_negative,{ms}}}"),
         Some(ms) => format!("{{value_too_large,{ms}}}"),
         None => "no_integer".to_owned(),
     };
-    Err(Kind::Invalid
-        .error(format_args!("invalid expiration '{}': {reason}", String::from_utf8_lossy(text))))
+    Err(Kind::Invalid.error(format_args!(
+        "invalid expiration '{}': {reason}",
+        String::from_utf8_lossy(text)
+    )))
 }
 
 impl<'a> Message<'a> {
@@ -149,14 +153,25 @@ impl<'a> Message<'a> {
         derive_id: impl FnOnce() -> Cow<'i, str>,
     ) -> Message<'a> {
         let properties = self.parsed_properties();
-        if properties.message_id.is_some_and(|existing| !existing.is_empty()) {
+        if properties
+            .message_id
+            .is_some_and(|existing| !existing.is_empty())
+        {
             return self;
         }
         let id = derive_id();
         // A Kafka producer can put an id of any length into a header, and AMQP allows 255 bytes.
         let id = &id[..id.floor_char_boundary(u8::MAX.into())];
-        let properties = Properties { message_id: Some(id.as_bytes()), ..properties }.encode();
-        Message { properties: properties.into(), has_derived_id: true, ..self }
+        let properties = Properties {
+            message_id: Some(id.as_bytes()),
+            ..properties
+        }
+        .encode();
+        Message {
+            properties: properties.into(),
+            has_derived_id: true,
+            ..self
+        }
     }
 
     /// Appends the message to a batch as a Kafka record: the routing key is its key, and the body its value. Headers carry the encoded properties, what the dispatcher needs, and plain copies for other protocols. `properties` are the message's parsed properties.
@@ -172,28 +187,40 @@ impl<'a> Message<'a> {
             Some(due_ms) if properties.header("x-delay").is_some() => Timestamp(due_ms),
             _ => now,
         };
-        let expires =
-            expiration_ms(properties).ok().flatten().map(|ms| ttl_start.plus_ms(ms).0.to_string());
+        let expires = expiration_ms(properties)
+            .ok()
+            .flatten()
+            .map(|ms| ttl_start.plus_ms(ms).0.to_string());
         let priority = properties
             .priority
             .filter(|priority| *priority > 0)
             .map(|priority| priority.to_string());
         let due = self.due_ms.map(|ms| ms.to_string());
         let deaths = (self.broker_death_count > 0).then(|| self.broker_death_count.to_string());
-        let Jms { group, sequence, created_ms } = self.jms;
+        let Jms {
+            group,
+            sequence,
+            created_ms,
+        } = self.jms;
 
         // Clients of STOMP name a group by this header.
         let group = group.or_else(|| properties.header("JMSXGroupID")?.as_text());
         let sequence = sequence.map(|number| number.to_string());
         let created = created_ms.map(|ms| ms.to_string());
         let broker_headers = [
-            (EXCHANGE_HEADER, Some(self.exchange.as_bytes()).filter(|name| !name.is_empty())),
+            (
+                EXCHANGE_HEADER,
+                Some(self.exchange.as_bytes()).filter(|name| !name.is_empty()),
+            ),
             (EXPIRES_HEADER, expires.as_ref().map(String::as_bytes)),
             (PRIORITY_HEADER, priority.as_ref().map(String::as_bytes)),
             (DEATHS_HEADER, deaths.as_ref().map(String::as_bytes)),
             (BCC_HEADER, self.encrypted_bcc),
             (GROUP_HEADER, group.map(str::as_bytes)),
-            (GROUP_SEQUENCE_HEADER, sequence.as_ref().map(String::as_bytes)),
+            (
+                GROUP_SEQUENCE_HEADER,
+                sequence.as_ref().map(String::as_bytes),
+            ),
             (CREATED_HEADER, created.as_ref().map(String::as_bytes)),
             (SECTIONS_HEADER, self.sections),
             (PROPERTIES_HEADER, Some(&*self.properties)),
@@ -203,9 +230,21 @@ impl<'a> Message<'a> {
         let plain_copies = Vec::from_iter(plain_headers::plain_copies(properties));
         let mut headers =
             Vec::with_capacity(broker_headers.len() + extra_headers.len() + plain_copies.len());
-        headers.extend(broker_headers.into_iter().filter(|(_, value)| value.is_some()));
-        headers.extend(extra_headers.iter().map(|(name, value)| (*name, Some(value.as_bytes()))));
-        headers.extend(plain_copies.iter().map(|(name, value)| (&**name, Some(&**value))));
+        headers.extend(
+            broker_headers
+                .into_iter()
+                .filter(|(_, value)| value.is_some()),
+        );
+        headers.extend(
+            extra_headers
+                .iter()
+                .map(|(name, value)| (*name, Some(value.as_bytes()))),
+        );
+        headers.extend(
+            plain_copies
+                .iter()
+                .map(|(name, value)| (&**name, Some(&**value))),
+        );
         batch.push(now, Some(self.key.as_bytes()), Some(self.body), &headers);
     }
 
@@ -218,7 +257,9 @@ impl<'a> Message<'a> {
         queue_name: &'a str,
     ) -> Message<'a> {
         let short_string = |bytes: Option<&'a [u8]>| {
-            str::from_utf8(bytes?).ok().filter(|text| text.len() <= u8::MAX.into())
+            str::from_utf8(bytes?)
+                .ok()
+                .filter(|text| text.len() <= u8::MAX.into())
         };
         let mut message = Message {
             key: short_string(record.key).unwrap_or(queue_name),
@@ -226,7 +267,11 @@ impl<'a> Message<'a> {
             ..Message::default()
         };
 
-        let unusable_key = if short_string(record.key).is_none() { record.key } else { None };
+        let unusable_key = if short_string(record.key).is_none() {
+            record.key
+        } else {
+            None
+        };
         for (name, value) in record.headers.take(HEADERS_MAX) {
             if name == EXCHANGE_HEADER.as_bytes() {
                 message.exchange = short_string(value).unwrap_or_default();
@@ -246,7 +291,10 @@ impl<'a> Message<'a> {
                 && let Some(encoded) = value
                 && let Ok(stored) = Properties::parse(encoded)
             {
-                let message = Message { properties: encoded.into(), ..message };
+                let message = Message {
+                    properties: encoded.into(),
+                    ..message
+                };
                 if plain_headers::copies_are_unchanged(record, &stored) {
                     return message;
                 }
@@ -254,9 +302,11 @@ impl<'a> Message<'a> {
                 let derived = derive_properties(record, timestamp, None);
                 let derived = Properties::parse(&derived).unwrap_or_default();
                 return match plain_headers::apply_edited_copies(record, &stored, &derived) {
-                    Some(edited) => {
-                        Message { properties: edited.into(), is_edited: true, ..message }
-                    }
+                    Some(edited) => Message {
+                        properties: edited.into(),
+                        is_edited: true,
+                        ..message
+                    },
                     None => message,
                 };
             }
@@ -289,13 +339,17 @@ fn derive_properties(
     let record_headers = protocol_neutral_headers(record).enumerate();
 
     // A table has each name once. As in Kafka's clients, the last header of a name counts.
-    let last_index_by_name: HashMap<&[u8], usize> =
-        record_headers.clone().map(|(index, (name, _))| (name, index)).collect();
+    let last_index_by_name: HashMap<&[u8], usize> = record_headers
+        .clone()
+        .map(|(index, (name, _))| (name, index))
+        .collect();
     let headers = record_headers
         .filter(|(index, (name, _))| last_index_by_name.get(name) == Some(index))
         .map(|(_, header)| header);
-    for (name, value) in
-        unusable_key.map(|key| (&b"x-key"[..], Some(key))).into_iter().chain(headers)
+    for (name, value) in unusable_key
+        .map(|key| (&b"x-key"[..], Some(key)))
+        .into_iter()
+        .chain(headers)
     {
         let short_string =
             value.filter(|bytes| bytes.len() <= u8::MAX.into() && str::from_utf8(bytes).is_ok());
@@ -355,9 +409,9 @@ impl Source for SelectorInput<'_> {
         let SelectorInput(properties, jms) = self;
         let jms_field = match name {
             "JMSXGroupID" | "amqp.group_id" => jms.group.map(|group| Operand::Text(group.into())),
-            "JMSXGroupSeq" | "amqp.group_sequence" => {
-                jms.sequence.map(|sequence| Operand::Integer(sequence.cast_signed().into()))
-            }
+            "JMSXGroupSeq" | "amqp.group_sequence" => jms
+                .sequence
+                .map(|sequence| Operand::Integer(sequence.cast_signed().into())),
             "JMSTimestamp" | "amqp.creation_time" => {
                 jms.created_ms.map(|ms| Operand::Integer(ms.into()))
             }
@@ -407,7 +461,13 @@ mod tests {
         fill(&mut batch);
         let bytes = batch.build().unwrap();
         let batch = Batch::parse(&bytes).unwrap();
-        look(batch.records(batch.record_section()).next().unwrap().unwrap());
+        look(
+            batch
+                .records(batch.record_section())
+                .next()
+                .unwrap()
+                .unwrap(),
+        );
     }
 
     #[test]
@@ -416,8 +476,11 @@ mod tests {
             .map(|name| (name.as_bytes(), Value::long(1)))
             .into_iter()
             .collect();
-        let properties =
-            Properties { headers: Some(table.table()), priority: Some(3), ..Properties::default() };
+        let properties = Properties {
+            headers: Some(table.table()),
+            priority: Some(3),
+            ..Properties::default()
+        };
         let sent = Message {
             exchange: "e",
             key: "k",
@@ -429,11 +492,16 @@ mod tests {
         with_record(
             |batch| sent.append_to_batch(batch, Timestamp(1), &properties, &[]),
             |record| {
-                let names: Vec<_> =
-                    record.headers.map(|header| str::from_utf8(header.0).unwrap()).collect();
+                let names: Vec<_> = record
+                    .headers
+                    .map(|header| str::from_utf8(header.0).unwrap())
+                    .collect();
                 let escaped = [EXPIRES_HEADER, DELIVER_AT, "mqtt.retain", REPLY_TO]
                     .map(|name| format!("amqp.user.{name}"));
-                assert_eq!(names[..3], [EXCHANGE_HEADER, PRIORITY_HEADER, PROPERTIES_HEADER]);
+                assert_eq!(
+                    names[..3],
+                    [EXCHANGE_HEADER, PRIORITY_HEADER, PROPERTIES_HEADER]
+                );
                 assert_eq!(names[3..7], escaped);
                 assert_eq!(names[7..], ["n"]);
                 assert_eq!(
@@ -469,15 +537,21 @@ mod tests {
         }
         .encode();
         let read = |headers: &[(&str, &str)]| {
-            let headers = headers.iter().map(|(name, value)| (*name, Some(value.as_bytes())));
-            let headers =
-                Vec::from_iter([(PROPERTIES_HEADER, Some(&*stored))].into_iter().chain(headers));
+            let headers = headers
+                .iter()
+                .map(|(name, value)| (*name, Some(value.as_bytes())));
+            let headers = Vec::from_iter(
+                [(PROPERTIES_HEADER, Some(&*stored))]
+                    .into_iter()
+                    .chain(headers),
+            );
             let mut properties = Vec::new();
             with_record(
                 |batch| _ = batch.push(Timestamp(1), None, None, &headers),
                 |record| {
-                    properties =
-                        Message::from_record(&record, Timestamp(1), "q").properties.into_owned();
+                    properties = Message::from_record(&record, Timestamp(1), "q")
+                        .properties
+                        .into_owned();
                 },
             );
             properties
@@ -493,11 +567,23 @@ mod tests {
             ]),
             stored
         );
-        let edited = read(&[(REPLY_TO, "b"), ("same", "1"), ("changed", "two"), ("added", "4")]);
+        let edited = read(&[
+            (REPLY_TO, "b"),
+            ("same", "1"),
+            ("changed", "two"),
+            ("added", "4"),
+        ]);
         let edited = Properties::parse(&edited).unwrap();
-        assert_eq!((edited.reply_to, edited.priority), (Some(&b"b"[..]), Some(3)));
-        let names =
-            Vec::from_iter(edited.headers.unwrap().map(|header| str::from_utf8(header.0).unwrap()));
+        assert_eq!(
+            (edited.reply_to, edited.priority),
+            (Some(&b"b"[..]), Some(3))
+        );
+        let names = Vec::from_iter(
+            edited
+                .headers
+                .unwrap()
+                .map(|header| str::from_utf8(header.0).unwrap()),
+        );
         assert_eq!(names, ["same", "list", "__TypeId__", "changed", "added"]);
         assert_eq!(
             [edited.header("same"), edited.header("changed")],
@@ -507,13 +593,20 @@ mod tests {
 
     #[test]
     fn the_last_of_two_equal_headers_counts() {
-        let headers = [("a", Some(&b"first"[..])), ("b", None), ("a", Some(b"last"))];
+        let headers = [
+            ("a", Some(&b"first"[..])),
+            ("b", None),
+            ("a", Some(b"last")),
+        ];
         with_record(
             |batch| _ = batch.push(Timestamp(1), None, None, &headers),
             |record| {
                 let message = Message::from_record(&record, Timestamp(1), "q");
                 let found = Vec::from_iter(message.parsed_properties().headers.unwrap());
-                assert_eq!(found, [(&b"b"[..], Value::Void), (b"a", Value::text("last"))]);
+                assert_eq!(
+                    found,
+                    [(&b"b"[..], Value::Void), (b"a", Value::text("last"))]
+                );
             },
         );
     }
@@ -546,7 +639,10 @@ mod tests {
     #[test]
     fn selectors_of_jms_have_like_arithmetic_and_typed_properties() {
         let mut table = TableBuilder::default();
-        table.put("n", Value::long(7)).put("t", Value::text("a_bcb")).put("on", Value::Bool(true));
+        table
+            .put("n", Value::long(7))
+            .put("t", Value::text("a_bcb"))
+            .put("on", Value::Bool(true));
         let message = Properties {
             headers: Some(table.table()),
             kind: Some(b"car"),
@@ -554,7 +650,10 @@ mod tests {
         };
 
         for (selector, expected) in [
-            ("n-1 = 2 * 3 AND on AND JMSType = 'car' AND JMSPriority = 4", true),
+            (
+                "n-1 = 2 * 3 AND on AND JMSType = 'car' AND JMSPriority = 4",
+                true,
+            ),
             ("-n + 1 BETWEEN -12 / 2 AND 0.5", true),
             ("n / 0 = 1 OR NOT n / 0 = 1", false),
             (

@@ -54,7 +54,12 @@ impl DropReason {
     /// Counts a number of messages as dropped for this reason.
     pub(crate) fn record_drops(self, message_count: usize, details: DropDetails<'_>) {
         if message_count > 0 {
-            drops::record("amqp", DropReason::ALL[self as usize].1, message_count as u64, details);
+            drops::record(
+                "amqp",
+                DropReason::ALL[self as usize].1,
+                message_count as u64,
+                details,
+            );
             DROPPED[self as usize].fetch_add(message_count as u64, Relaxed);
         }
     }
@@ -68,7 +73,10 @@ impl DropReason {
             let topic = queue_topic_name(vhost, local);
             DropReason::Full.record_drops(
                 message_count,
-                DropDetails { topic: Some(&topic), ..DropDetails::detail(QUEUE_FULL_DETAIL) },
+                DropDetails {
+                    topic: Some(&topic),
+                    ..DropDetails::detail(QUEUE_FULL_DETAIL)
+                },
             );
         }
     }

@@ -34,13 +34,24 @@ impl<'a> AclTarget<'a> {
 
     /// A queue that is reached through the default exchange. RabbitMQ's permission patterns are then matched against the name of that exchange.
     pub(crate) fn queue_as_destination(vhost: &str, name: &'a str) -> AclTarget<'a> {
-        AclTarget { pattern_subject: DEFAULT_EXCHANGE_ALIAS, ..AclTarget::queue(vhost, name) }
+        AclTarget {
+            pattern_subject: DEFAULT_EXCHANGE_ALIAS,
+            ..AclTarget::queue(vhost, name)
+        }
     }
 
     pub(crate) fn exchange(vhost: &str, name: &'a str) -> AclTarget<'a> {
-        let pattern_subject = if name.is_empty() { DEFAULT_EXCHANGE_ALIAS } else { name };
+        let pattern_subject = if name.is_empty() {
+            DEFAULT_EXCHANGE_ALIAS
+        } else {
+            name
+        };
         let resource = exchange_resource(vhost, name);
-        AclTarget { escaped_vhost: escaped_host(vhost), pattern_subject, resource }
+        AclTarget {
+            escaped_vhost: escaped_host(vhost),
+            pattern_subject,
+            resource,
+        }
     }
 }
 
@@ -64,7 +75,10 @@ impl Permissions<'_> {
         let (principal, address) = self.principal_and_address;
         let resource = Resource::topic(&target.resource);
         let creator_decision = match action {
-            Action::Create => self.gateway.guard().explain(principal, address, action, resource),
+            Action::Create => self
+                .gateway
+                .guard()
+                .explain(principal, address, action, resource),
             // A declaration would reveal as much as a passive one.
             Action::Describe => self.decide_by_acls(Action::Create, &target.resource),
             _ => AccessDecision::NoAllowingAcl,
@@ -72,7 +86,8 @@ impl Permissions<'_> {
         if creator_decision.is_allowed() {
             return creator_decision;
         }
-        self.allowing_pattern_acl(action, target).map_or(acl_decision, AccessDecision::Acl)
+        self.allowing_pattern_acl(action, target)
+            .map_or(acl_decision, AccessDecision::Acl)
     }
 
     /// Returns what the ordinary ACLs on a resource say.
@@ -116,7 +131,10 @@ impl Permissions<'_> {
                 && acl.amqp_pattern().is_none()
                 && acl.mqtt_filter().or(acl.nats_filter()).is_none()
                 && (acl.principal == principal || acl.principal == "User:*")
-                && matches!(acl.action, Action::All | Action::Read | Action::Write | Action::Create)
+                && matches!(
+                    acl.action,
+                    Action::All | Action::Read | Action::Write | Action::Create
+                )
         };
 
         // The default exchange, whose name is empty, stands for its virtual host.
@@ -124,7 +142,13 @@ impl Permissions<'_> {
             || self
                 .allowing_pattern_acl(Action::Describe, &AclTarget::exchange(vhost, ""))
                 .is_some()
-            || self.gateway.config().security.super_users.iter().any(|user| user == principal)
+            || self
+                .gateway
+                .config()
+                .security
+                .super_users
+                .iter()
+                .any(|user| user == principal)
             || self.gateway.guard().is_auth_disabled()
             || policy.acls().iter().any(is_ordinary_allow)
     }
@@ -183,10 +207,20 @@ impl Permissions<'_> {
 /// Whether a topic has, or will have, the records of another protocol than AMQP or STOMP.
 pub(crate) fn is_other_protocol_topic(gateway: &Gateway, topic: &str) -> bool {
     let image = gateway.image();
-    let is_owned_by_queue =
-        |id| image.topology().queue_of(id).is_some_and(|queue| queue.owns_topic);
-    image.topic(topic).is_some_and(|topic_image| !is_owned_by_queue(topic_image.id))
-        || gateway.config().mqtt.mapping_rules().any(|mapping| *mapping.topic == *topic)
+    let is_owned_by_queue = |id| {
+        image
+            .topology()
+            .queue_of(id)
+            .is_some_and(|queue| queue.owns_topic)
+    };
+    image
+        .topic(topic)
+        .is_some_and(|topic_image| !is_owned_by_queue(topic_image.id))
+        || gateway
+            .config()
+            .mqtt
+            .mapping_rules()
+            .any(|mapping| *mapping.topic == *topic)
 }
 
 /// Handles `walser acl test` for a queue, an exchange or the purge of a queue. `None` for other resources.
@@ -194,16 +228,23 @@ pub(crate) fn explain_permission(
     gateway: &Gateway,
     query: &PermissionQuery,
 ) -> Option<PermissionDecision> {
-    let permissions = Permissions { gateway, principal_and_address: query.principal_and_address() };
+    let permissions = Permissions {
+        gateway,
+        principal_and_address: query.principal_and_address(),
+    };
     let image = gateway.image();
     let topology = image.topology();
 
     if let Some(topic) = query.strip_topic_prefix(PURGE_ACL_PREFIX) {
-        let queue = image.topic(topic).and_then(|topic| topology.queue_of(topic.id));
+        let queue = image
+            .topic(topic)
+            .and_then(|topic| topology.queue_of(topic.id));
         let name = queue.map(|queue| &queue.declaration.name);
         let (vhost, name) = name.map_or((DEFAULT_HOST, topic), |name| (&name.host, &name.local));
         let read_verdict = permissions.explain_queue_access(Action::Read, vhost, name);
-        let denial = permissions.purge_deny_acl(topic).filter(|_| read_verdict.allowed);
+        let denial = permissions
+            .purge_deny_acl(topic)
+            .filter(|_| read_verdict.allowed);
         return Some(denial.map_or(read_verdict, |acl| AccessDecision::Acl(acl).into()));
     }
 
@@ -217,7 +258,11 @@ pub(crate) fn explain_permission(
     }
 
     let (vhost, name) = query.strip_topic_prefix(AMQP_ACL_PREFIX)?.split_once('/')?;
-    let vhost = if vhost.is_empty() { DEFAULT_HOST } else { vhost };
+    let vhost = if vhost.is_empty() {
+        DEFAULT_HOST
+    } else {
+        vhost
+    };
     if topology.queue(vhost, name).is_none() && topology.exchange(vhost, name).is_some() {
         return Some(permissions.explain_access(
             query.action,

@@ -26,9 +26,15 @@ use crate::naming::{RABBITMQ_VERSION, node_name};
 type QueueMetric = (&'static str, &'static str, fn(&Depth) -> i64);
 
 const QUEUE_METRICS: [QueueMetric; 4] = [
-    ("queue_messages_ready", "queue_coarse_metrics", |depth| depth.ready),
-    ("queue_messages_unacked", "queue_coarse_metrics", |depth| depth.unacknowledged),
-    ("queue_messages", "queue_coarse_metrics", |depth| depth.ready + depth.unacknowledged),
+    ("queue_messages_ready", "queue_coarse_metrics", |depth| {
+        depth.ready
+    }),
+    ("queue_messages_unacked", "queue_coarse_metrics", |depth| {
+        depth.unacknowledged
+    }),
+    ("queue_messages", "queue_coarse_metrics", |depth| {
+        depth.ready + depth.unacknowledged
+    }),
     ("queue_consumers", "queue_consumer_count", |depth| {
         depth.consumers.len().try_into().unwrap_or(i64::MAX)
     }),
@@ -49,7 +55,10 @@ const MESSAGE_COUNTERS: [(&str, &[MessageEvent]); 11] = [
         ],
     ),
     ("delivered_consume_manual_ack", &[MessageEvent::Delivered]),
-    ("delivered_consume_auto_ack", &[MessageEvent::DeliveredWithoutAck]),
+    (
+        "delivered_consume_auto_ack",
+        &[MessageEvent::DeliveredWithoutAck],
+    ),
     ("delivered_get_manual_ack", &[MessageEvent::Fetched]),
     ("delivered_get_auto_ack", &[MessageEvent::FetchedWithoutAck]),
     ("get_empty", &[MessageEvent::FetchedNothing]),
@@ -113,7 +122,11 @@ impl MetricsPage {
         name: &str,
         samples: impl IntoIterator<Item = (String, V)>,
     ) {
-        let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
+        let kind = if name.ends_with("_total") {
+            "counter"
+        } else {
+            "gauge"
+        };
         _ = writeln!(self.0, "# TYPE rabbitmq_{name} {kind}");
         for (labels, value) in samples {
             _ = writeln!(self.0, "rabbitmq_{name}{labels} {value}");
@@ -128,12 +141,20 @@ impl MetricsPage {
 
 /// Formats label names and values as `{name="value",...}`, with Prometheus's escapes.
 fn format_labels(pairs: &[(&str, &str)]) -> String {
-    let escape =
-        |value: &str| value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
+    let escape = |value: &str| {
+        value
+            .replace('\\', "\\\\")
+            .replace('"', "\\\"")
+            .replace('\n', "\\n")
+    };
     format!(
         "{{{}}}",
-        Vec::from_iter(pairs.iter().map(|(name, value)| format!("{name}=\"{}\"", escape(value))))
-            .join(",")
+        Vec::from_iter(
+            pairs
+                .iter()
+                .map(|(name, value)| format!("{name}=\"{}\"", escape(value)))
+        )
+        .join(",")
     )
 }
 
@@ -143,7 +164,10 @@ async fn scrape(call: Call, endpoint: Endpoint) -> Result<Response> {
     let query: Vec<(String, String)> = http::exchange::parse_query(&call.head)?;
     let query_values = |name: &str| {
         Vec::from_iter(
-            query.iter().filter(|(key, _)| key == name).map(|(_, value_of)| value_of.as_str()),
+            query
+                .iter()
+                .filter(|(key, _)| key == name)
+                .map(|(_, value_of)| value_of.as_str()),
         )
     };
 
@@ -160,7 +184,9 @@ async fn scrape(call: Call, endpoint: Endpoint) -> Result<Response> {
         {
             page.write_family(
                 &format!("detailed_{name}"),
-                queue_depths.iter().map(|(labels, depth)| (labels.clone(), value_of(depth))),
+                queue_depths
+                    .iter()
+                    .map(|(labels, depth)| (labels.clone(), value_of(depth))),
             );
         }
     } else {
@@ -173,16 +199,24 @@ async fn scrape(call: Call, endpoint: Endpoint) -> Result<Response> {
             if endpoint == Endpoint::PerObject {
                 page.write_family(
                     name,
-                    queue_depths.iter().map(|(labels, depth)| (labels.clone(), value_of(depth))),
+                    queue_depths
+                        .iter()
+                        .map(|(labels, depth)| (labels.clone(), value_of(depth))),
                 );
             } else {
                 // A sum that lacks a queue would look like a drop.
-                let sum = queue_depths.iter().map(|(_, depth)| value_of(depth)).sum::<i64>();
+                let sum = queue_depths
+                    .iter()
+                    .map(|(_, depth)| value_of(depth))
+                    .sum::<i64>();
                 page.write_unlabeled(name, (queue_depths.len() == queue_count).then_some(sum));
             }
         }
     }
-    Ok(response_with_type("text/plain; version=0.0.4; charset=utf-8", page.0.into()))
+    Ok(response_with_type(
+        "text/plain; version=0.0.4; charset=utf-8",
+        page.0.into(),
+    ))
 }
 
 /// Writes RabbitMQ's `identity_info` and `build_info`. Dashboards join every other metric with these.
@@ -221,12 +255,21 @@ async fn write_node_metrics(page: &mut MetricsPage, agent: &AmqpAgent) -> Result
     page.write_unlabeled("resident_memory_limit_bytes", process.memory_bytes_max);
     page.write_unlabeled("process_open_fds", process.open_files);
     page.write_unlabeled("process_max_fds", process.open_files_max);
-    page.write_unlabeled("disk_space_available_limit_bytes", process.disk_reserve_bytes);
-    page.write_unlabeled("alarms_memory_used_watermark", Some(u8::from(process.is_low_on_memory)));
+    page.write_unlabeled(
+        "disk_space_available_limit_bytes",
+        process.disk_reserve_bytes,
+    );
+    page.write_unlabeled(
+        "alarms_memory_used_watermark",
+        Some(u8::from(process.is_low_on_memory)),
+    );
 
     let gateway = agent.gateway();
     let cluster_stats = gateway.stats_collector().cluster_stats().await;
-    let disks = cluster_stats.nodes.get(&gateway.node_id()).map_or(&[][..], |node| &node.disks);
+    let disks = cluster_stats
+        .nodes
+        .get(&gateway.node_id())
+        .map_or(&[][..], |node| &node.disks);
     page.write_unlabeled(
         "disk_space_available_bytes",
         disks.iter().filter_map(|disk| disk.free_bytes).min(),
@@ -237,7 +280,9 @@ async fn write_node_metrics(page: &mut MetricsPage, agent: &AmqpAgent) -> Result
     );
 
     let image = gateway.image();
-    let peers = image.brokers().filter(|broker| broker.id != gateway.node_id());
+    let peers = image
+        .brokers()
+        .filter(|broker| broker.id != gateway.node_id());
     let is_cut_off = agent.queue_manager.node().is_cut_off_from_quorum();
     page.write_unlabeled(
         "unreachable_cluster_peers_count",
@@ -254,13 +299,21 @@ fn write_traffic_metrics(page: &mut MetricsPage, agent: &AmqpAgent) {
     page.write_unlabeled("channels", Some(channels().count()));
     page.write_unlabeled(
         "consumers",
-        Some(channels().map(|channel| channel.consumers.len()).sum::<usize>()),
+        Some(
+            channels()
+                .map(|channel| channel.consumers.len())
+                .sum::<usize>(),
+        ),
     );
 
     let mut totals = MessageStats::default();
     for vhost in agent.list_vhosts() {
         totals.add(
-            &agent.queue_manager.traffic.stats_of(&StatsSubject::Vhost(vhost)).unwrap_or_default(),
+            &agent
+                .queue_manager
+                .traffic
+                .stats_of(&StatsSubject::Vhost(vhost))
+                .unwrap_or_default(),
         );
     }
     let mut counter = |name: &str, count: u64| {
@@ -270,16 +323,26 @@ fn write_traffic_metrics(page: &mut MetricsPage, agent: &AmqpAgent) {
         counter(name, events.iter().map(|event| totals.count(*event)).sum());
     }
     let unroutable = totals.count(MessageEvent::Unroutable);
-    counter("routed", totals.count(MessageEvent::Published).saturating_sub(unroutable));
-    counter("unroutable_dropped", unroutable.saturating_sub(totals.count(MessageEvent::Returned)));
+    counter(
+        "routed",
+        totals
+            .count(MessageEvent::Published)
+            .saturating_sub(unroutable),
+    );
+    counter(
+        "unroutable_dropped",
+        unroutable.saturating_sub(totals.count(MessageEvent::Returned)),
+    );
 }
 
 /// Returns the queues whose first partition this node leads, as far as the caller may describe them.
 fn locally_led_queues(agent: &AmqpAgent) -> Vec<Arc<Queue>> {
     let image = agent.gateway().image();
     let leader = |queue: &Queue| image.topic_by_id(queue.topic)?.partition(0)?.leader;
-    let local_queues =
-        image.topology().queues().filter(|queue| leader(queue) == Some(agent.gateway().node_id()));
+    let local_queues = image
+        .topology()
+        .queues()
+        .filter(|queue| leader(queue) == Some(agent.gateway().node_id()));
     local_queues
         .filter(|queue| {
             agent.can_describe_queue(&queue.declaration.name.host, &queue.declaration.name.local)
@@ -290,12 +353,21 @@ fn locally_led_queues(agent: &AmqpAgent) -> Vec<Arc<Queue>> {
 
 /// Returns the Prometheus labels and the message counts of each queue whose leaders respond.
 async fn count_queues(agent: &AmqpAgent, queues: Vec<Arc<Queue>>) -> Vec<(String, Depth)> {
-    let pending_views =
-        Vec::from_iter(queues.into_iter().map(|queue| agent.build_queue_view(queue)));
-    let views: Vec<_> = stream::iter(pending_views).buffered(LISTED_QUEUES_MAX).collect().await;
+    let pending_views = Vec::from_iter(
+        queues
+            .into_iter()
+            .map(|queue| agent.build_queue_view(queue)),
+    );
+    let views: Vec<_> = stream::iter(pending_views)
+        .buffered(LISTED_QUEUES_MAX)
+        .collect()
+        .await;
     let samples = views.into_iter().filter_map(|view| {
         Some((
-            format_labels(&[("vhost", &view.definition.vhost), ("queue", &view.definition.name)]),
+            format_labels(&[
+                ("vhost", &view.definition.vhost),
+                ("queue", &view.definition.name),
+            ]),
             view.depth?,
         ))
     });

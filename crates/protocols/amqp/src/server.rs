@@ -82,7 +82,10 @@ async fn accept_connection(
             Box::pin(v1::run_handshake(client, header)).await
         }
         _ => {
-            client.duplex.writer().write(|output| output.tail().extend(v091::HEADER));
+            client
+                .duplex
+                .writer()
+                .write(|output| output.tail().extend(v091::HEADER));
             Ok(client.close())
         }
     }

@@ -28,8 +28,13 @@ pub(crate) async fn authenticate_connection(
     let guard = server.broker.guard();
     let _unauthenticated_permit = guard.track_unauthenticated(address.ip())?;
     let authentication = async {
-        let AdmittedConnection { mut stream, caller, needs_login } =
-            guard.admit(&server.listener_name, stream, address.ip()).await?;
+        let AdmittedConnection {
+            mut stream,
+            caller,
+            needs_login,
+        } = guard
+            .admit(&server.listener_name, stream, address.ip())
+            .await?;
         let mut session = Session::new(address);
         if needs_login {
             run_sasl_exchange(server, &mut stream, &mut session).await?;
@@ -54,10 +59,14 @@ async fn run_sasl_exchange(
     for _ in 0..LOGIN_REQUESTS_MAX {
         let frame = read_login_frame(stream).await?;
         if expects_raw_sasl {
-            let (challenge, _) =
-                sasl_authenticate::process_sasl_message(&peer, &frame).await.ok()?;
+            let (challenge, _) = sasl_authenticate::process_sasl_message(&peer, &frame)
+                .await
+                .ok()?;
             let len = u32::try_from(challenge.len()).ok()?.to_be_bytes();
-            stream.write_all(&[&len, challenge.as_bytes()].concat()).await.ok()?;
+            stream
+                .write_all(&[&len, challenge.as_bytes()].concat())
+                .await
+                .ok()?;
         } else {
             let header = wire::frame::decode_request_header(&mut frame.clone()).ok()?;
             expects_raw_sasl = header.api_key == ApiKey::SaslHandshake && header.api_version == 0;
@@ -94,7 +103,9 @@ async fn write_reply(stream: &mut Stream, reply: Reply) -> Option<()> {
         Reply::Nothing | Reply::Upgrade(_) => return None,
     };
     for chunk in response.chunks {
-        let Chunk::Bytes(bytes) = chunk else { return None };
+        let Chunk::Bytes(bytes) = chunk else {
+            return None;
+        };
         stream.write_all(&bytes).await.ok()?;
     }
     Some(())

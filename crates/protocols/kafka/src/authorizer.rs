@@ -62,14 +62,18 @@ impl RequestAuthorizer {
         let guard = broker.guard();
         let client_id = client_id.cloned().unwrap_or_default();
         if guard.is_auth_disabled()
-            && NODE_CLIENT_IDS.iter().any(|prefix| client_id.starts_with(prefix))
+            && NODE_CLIENT_IDS
+                .iter()
+                .any(|prefix| client_id.starts_with(prefix))
         {
             return Ok(None);
         }
 
         let peer = session.peer(broker).clone();
-        session.is_changing_users =
-            matches!(api_key, ApiKey::AlterUserScramCredentials | ApiKey::Envelope);
+        session.is_changing_users = matches!(
+            api_key,
+            ApiKey::AlterUserScramCredentials | ApiKey::Envelope
+        );
 
         let is_sasl = matches!(api_key, ApiKey::SaslHandshake | ApiKey::SaslAuthenticate);
         let login_state = peer.auth_state.lock().clone();
@@ -123,8 +127,10 @@ impl RequestAuthorizer {
         if !self.guard().authorize(&self.caller, action, resource) {
             return Err(authorization_error_code(resource.kind));
         }
-        if matches!(action, Action::Create | Action::Delete | Action::Alter | Action::AlterConfigs)
-        {
+        if matches!(
+            action,
+            Action::Create | Action::Delete | Action::Alter | Action::AlterConfigs
+        ) {
             self.record_change(resource);
         }
         Ok(())
@@ -142,7 +148,10 @@ impl RequestAuthorizer {
         let image = self.broker().image();
         self.check_topic(
             action,
-            &image.topic_by_id(TopicId(id)).ok_or(ErrorCode::UnknownTopicId)?.name,
+            &image
+                .topic_by_id(TopicId(id))
+                .ok_or(ErrorCode::UnknownTopicId)?
+                .name,
         )
     }
 
@@ -156,15 +165,19 @@ impl RequestAuthorizer {
     ) -> Result<Option<DeadLetterFilter>, ErrorCode> {
         if self.guard().has_denials(self.caller.principal()) {
             let image = self.broker().image();
-            let topic =
-                if id.is_nil() { image.topic(name) } else { image.topic_by_id(TopicId(id)) };
+            let topic = if id.is_nil() {
+                image.topic(name)
+            } else {
+                image.topic_by_id(TopicId(id))
+            };
             let filter =
                 topic.and_then(|topic| self.guard().dead_letter_filter(&self.caller, &topic.name));
             if filter.is_some() {
                 return Ok(filter);
             }
         }
-        self.check_topic_or_id(Action::Read, name, id).map(|()| None)
+        self.check_topic_or_id(Action::Read, name, id)
+            .map(|()| None)
     }
 
     /// Checks that the caller may create a topic. `Create` on the cluster covers every topic.
@@ -212,7 +225,10 @@ impl RequestAuthorizer {
     /// Like [`RequestAuthorizer::can_describe_topic`], for a topic that is named by its id, unless that is nil.
     pub(crate) fn can_describe_topic_or_id(&self, name: &str, id: Uuid) -> bool {
         self.can_describe_topic(
-            self.broker().image().topic_by_id(TopicId(id)).map_or(name, |topic| &topic.name),
+            self.broker()
+                .image()
+                .topic_by_id(TopicId(id))
+                .map_or(name, |topic| &topic.name),
         )
     }
 
@@ -243,13 +259,17 @@ impl RequestAuthorizer {
 
     /// Caps the `max_bytes` of a fetch at one second of the client's quota, so that it is throttled for about a second at most.
     pub(crate) fn cap_fetch_bytes(&self, max_bytes: i32) -> i32 {
-        let rate = self.guard().quota_rate(&self.caller, &self.client_id, QuotaKind::Fetch);
+        let rate = self
+            .guard()
+            .quota_rate(&self.caller, &self.client_id, QuotaKind::Fetch);
         rate.map_or(max_bytes, |rate| max_bytes.min(rate.ceil() as i32))
     }
 
     /// Charges `amount` to the client's quota of this kind, and throttles the connection if that is exceeded. Returns the throttle time.
     pub(crate) fn charge_quota(&self, kind: QuotaKind, amount: f64) -> Duration {
-        let throttle_time = self.guard().charge(&self.caller, &self.client_id, kind, amount);
+        let throttle_time = self
+            .guard()
+            .charge(&self.caller, &self.client_id, kind, amount);
         if !throttle_time.is_zero() {
             let guard = self.peer.broker.guard().clone();
             let client = self.client_id.as_str().into();
@@ -278,7 +298,12 @@ impl RequestAuthorizer {
     /// Charges the request-time quota for the time up to the response, or up to the moment at which the request is parked.
     pub(crate) fn charge_request_time(&self) {
         if let Some(started_at) = self.started_at.lock().take() {
-            let spent = self.broker().env().clock.monotonic().saturating_sub(started_at);
+            let spent = self
+                .broker()
+                .env()
+                .clock
+                .monotonic()
+                .saturating_sub(started_at);
             // The quota is a percentage of one thread's time.
             self.charge_quota(QuotaKind::RequestTime, spent.as_secs_f64() * 100.0);
         }
@@ -293,8 +318,10 @@ impl RequestAuthorizer {
         {
             return false;
         }
-        let fetch_topics =
-            response.downcast_ref::<FetchResponse>().into_iter().flat_map(|fetch| &fetch.responses);
+        let fetch_topics = response
+            .downcast_ref::<FetchResponse>()
+            .into_iter()
+            .flat_map(|fetch| &fetch.responses);
         let share_fetch_topics = response
             .downcast_ref::<ShareFetchResponse>()
             .into_iter()
@@ -311,7 +338,9 @@ impl RequestAuthorizer {
     pub(crate) fn finish_response<R: Response>(&self, response: &R) -> Option<R> {
         self.charge_request_time();
         if matches!(R::KEY, ApiKey::Fetch | ApiKey::ShareFetch) && self.guard().has_quotas() {
-            let bytes = response.measure(self.version).map_or(0, |size| size.total());
+            let bytes = response
+                .measure(self.version)
+                .map_or(0, |size| size.total());
             self.charge_quota(QuotaKind::Fetch, bytes as f64);
         }
 
@@ -330,8 +359,10 @@ impl RequestAuthorizer {
         if let Some(amend) = self.response_amendment.get() {
             amend(self, &mut response);
         }
-        response
-            .set_throttle(self.version, throttle_time.as_millis().try_into().unwrap_or(i32::MAX));
+        response.set_throttle(
+            self.version,
+            throttle_time.as_millis().try_into().unwrap_or(i32::MAX),
+        );
         Some(response)
     }
 }
@@ -347,7 +378,8 @@ impl Drop for RequestAuthorizer {
                 Some(error) if resources.len() == 1 => error.name().to_owned(),
                 Some(error) => format!("{} for some part of the request", error.name()),
             };
-            self.guard().audit_change(&self.caller, self.api_key.name(), resource, &result);
+            self.guard()
+                .audit_change(&self.caller, self.api_key.name(), resource, &result);
         }
     }
 }

@@ -69,8 +69,10 @@ impl Connection {
     /// Sets up an authenticated connection. The memory of its requests and responses is charged to its user's part of the broker's memory budget.
     pub(crate) fn new(server: Arc<ServerState>, stream: Stream, session: Session) -> Connection {
         let budget = server.broker.budget();
-        let quota_owner =
-            session.caller().map(|caller| budget.quota_owner(&caller, "kafka")).unwrap_or_default();
+        let quota_owner = session
+            .caller()
+            .map(|caller| budget.quota_owner(&caller, "kafka"))
+            .unwrap_or_default();
 
         Connection {
             receive_buffer: ReceiveBuffer::new(
@@ -106,7 +108,12 @@ impl Connection {
 
     /// Serves a connection that another node has switched from Kafka's protocol to one of Walser's internal ones: a replication stream, or a link, which carries RPCs between nodes. `Ok` means that the peer's authentication has ended.
     async fn serve_upgraded(&mut self, protocol: &NodeProtocol) -> std::io::Result<()> {
-        let Connection { server, session, stream, .. } = self;
+        let Connection {
+            server,
+            session,
+            stream,
+            ..
+        } = self;
         let hello = match protocol {
             NodeProtocol::Link(hello) => hello,
             NodeProtocol::Replication(follower) => {
@@ -127,7 +134,11 @@ impl Connection {
 
     /// Dispatches requests, sends replies and reads from the socket, until the connection has to wait or ends.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<CloseCause> {
-        while self.timer.as_mut().is_none_or(|timer| timer.poll(context).is_ready()) {
+        while self
+            .timer
+            .as_mut()
+            .is_none_or(|timer| timer.poll(context).is_ready())
+        {
             match self.check_timeouts() {
                 Ok(next_check) => self.set_timer(Deadline::after(next_check)),
                 Err(cause) => return Poll::Ready(cause),
@@ -141,7 +152,8 @@ impl Connection {
             let mut bytes_sent = 0;
             let cold_reads = self.server.broker.cold_reads();
             let flushed =
-                self.send_queue.poll_flush(context, &mut self.stream, cold_reads, &mut bytes_sent);
+                self.send_queue
+                    .poll_flush(context, &mut self.stream, cold_reads, &mut bytes_sent);
             self.timeouts.record_sent(bytes_sent);
             self.response_memory.set_bytes(self.unsent_response_bytes());
 
@@ -206,13 +218,16 @@ impl Connection {
         let broker = &self.server.broker;
         let is_permitted = match self.session.caller() {
             Some(caller) => {
-                broker.guard().permits(&caller, Action::ClusterAction, Resource::CLUSTER)
+                broker
+                    .guard()
+                    .permits(&caller, Action::ClusterAction, Resource::CLUSTER)
             }
             None => broker.guard().is_auth_disabled(),
         };
         if is_permitted && *self.server.listener_name == *broker.config().node_listener {
             self.is_from_node = true;
-            self.receive_buffer.replace_grant(broker.budget().inter_broker().request_reservation());
+            self.receive_buffer
+                .replace_grant(broker.budget().inter_broker().request_reservation());
         }
     }
 
@@ -230,15 +245,19 @@ impl Connection {
 
             let link = self.server.broker.local_node().link();
             // The node was fenced while this request waited behind a parked one, so the client may have moved on.
-            if self.blocked_in_epoch.is_some_and(|epoch| epoch != link.epoch()) {
+            if self
+                .blocked_in_epoch
+                .is_some_and(|epoch| epoch != link.epoch())
+            {
                 self.close_cause = Some(CloseCause::Fenced);
                 break;
             }
 
             // Produce and Fetch need no check of the node epoch: leader epochs and sequence numbers order records.
             let api_key = self.receive_buffer.next_api_key();
-            let is_produce_or_fetch =
-                [ApiKey::Produce, ApiKey::Fetch].map(|key| Some(key.number())).contains(&api_key);
+            let is_produce_or_fetch = [ApiKey::Produce, ApiKey::Fetch]
+                .map(|key| Some(key.number()))
+                .contains(&api_key);
             let frame = match self.receive_buffer.next_frame() {
                 Ok(Some(frame)) => frame,
                 Ok(None) => break,
@@ -305,7 +324,9 @@ impl Connection {
     fn can_dispatch(&self) -> bool {
         self.close_cause.is_none()
             && self.unsent_response_bytes() < OUTPUT_BYTES_MAX
-            && self.pipeline.can_dispatch(self.receive_buffer.next_api_key())
+            && self
+                .pipeline
+                .can_dispatch(self.receive_buffer.next_api_key())
     }
 
     /// The memory of all unsent replies, in bytes.
@@ -340,13 +361,19 @@ impl Connection {
         } else {
             AwaitedFromPeer::Nothing
         };
-        if self.receive_buffer.poll_peer(context, &self.stream, awaited).is_err() {
+        if self
+            .receive_buffer
+            .poll_peer(context, &self.stream, awaited)
+            .is_err()
+        {
             return Poll::Ready(CloseCause::Stalled);
         }
 
         // A partial request or an unread response needs an earlier timeout check than an idle connection.
-        if let Some(next_check) =
-            self.timeouts.on_sleep(|| clock.monotonic(), waiting_for).map(Deadline::after)
+        if let Some(next_check) = self
+            .timeouts
+            .on_sleep(|| clock.monotonic(), waiting_for)
+            .map(Deadline::after)
             && let Some(timer) = &mut self.timer
             && timer.deadline() > next_check
         {
@@ -372,7 +399,9 @@ impl Connection {
         let config = self.server.broker.config();
         self.timeouts.check(&ConnectionStatus {
             now: self.server.broker.env().clock.monotonic(),
-            idle_max: config.connections_max_idle_ms.map_or(Duration::MAX, Duration::from_millis),
+            idle_max: config
+                .connections_max_idle_ms
+                .map_or(Duration::MAX, Duration::from_millis),
             has_parked_request: !self.pipeline.is_empty(),
             unsent_bytes: self.unsent_response_bytes(),
             is_memory_tight: budget.has_response_pressure(),

@@ -341,13 +341,16 @@ impl HasErrorCode for AlterConfigError {
 
 impl<E: HasErrorCode> HasErrorCode for Option<E> {
     fn error_code(&self) -> ErrorCode {
-        self.as_ref().map_or(ErrorCode::None, HasErrorCode::error_code)
+        self.as_ref()
+            .map_or(ErrorCode::None, HasErrorCode::error_code)
     }
 }
 
 impl<T, E: HasErrorCode> HasErrorCode for Result<T, E> {
     fn error_code(&self) -> ErrorCode {
-        self.as_ref().err().map_or(ErrorCode::None, HasErrorCode::error_code)
+        self.as_ref()
+            .err()
+            .map_or(ErrorCode::None, HasErrorCode::error_code)
     }
 }
 
@@ -374,7 +377,10 @@ pub(crate) struct ApiError {
 
 impl ApiError {
     pub(crate) fn new(code: ErrorCode, message: impl Into<String>) -> ApiError {
-        ApiError { code, message: message.into() }
+        ApiError {
+            code,
+            message: message.into(),
+        }
     }
 
     /// Code and message of an error.

@@ -103,7 +103,10 @@ pub(crate) struct FetchPlan {
 
 impl FetchSessions {
     pub(crate) fn new(slots: usize) -> FetchSessions {
-        FetchSessions { slots, cache: Mutex::default() }
+        FetchSessions {
+            slots,
+            cache: Mutex::default(),
+        }
     }
 
     /// Creates, continues or closes the fetch session of `request` (KIP-227), and returns the partitions to read. `owner` is the principal; it cannot touch the sessions of others. If the cache is full, the fetch goes on without a session.
@@ -174,7 +177,10 @@ impl FetchSessions {
 
             let mut requested = session.partitions.clone();
             // Start after the partition that last returned records, so that none starves.
-            let first = session.first_to_read.checked_rem(requested.len()).unwrap_or(0);
+            let first = session
+                .first_to_read
+                .checked_rem(requested.len())
+                .unwrap_or(0);
             requested.rotate_left(first);
             requested
         };
@@ -190,7 +196,11 @@ impl FetchSessions {
 
 impl SessionCache {
     fn close(&mut self, owner: &str, id: i32) {
-        if self.sessions.get(&id).is_some_and(|session| *session.lock().owner == *owner) {
+        if self
+            .sessions
+            .get(&id)
+            .is_some_and(|session| *session.lock().owner == *owner)
+        {
             self.sessions.remove(&id);
         }
     }
@@ -202,7 +212,11 @@ impl SessionCache {
         let owned_count = || match owner {
             // Unauthenticated clients have no per-user limit.
             "" | ANONYMOUS => 0,
-            _ => self.sessions.values().filter(|session| *session.lock().owner == *owner).count(),
+            _ => self
+                .sessions
+                .values()
+                .filter(|session| *session.lock().owner == *owner)
+                .count(),
         };
         if share::fits_user_limit((self.sessions.len(), slots), 1, owned_count) {
             return true;
@@ -270,11 +284,16 @@ impl SessionCache {
 impl FetchSession {
     /// Adds a partition, or updates its fetch position and keeps the offsets that the last response reported for it.
     fn upsert_partition(&mut self, requested: RequestedPartition) {
-        match self.indexes.entry((requested.topic.clone(), requested.partition)) {
+        match self
+            .indexes
+            .entry((requested.topic.clone(), requested.partition))
+        {
             Entry::Occupied(entry) => {
                 if let Some(existing) = self.partitions.get_mut(*entry.get()) {
-                    *existing =
-                        RequestedPartition { last_reported: existing.last_reported, ..requested };
+                    *existing = RequestedPartition {
+                        last_reported: existing.last_reported,
+                        ..requested
+                    };
                 }
             }
             Entry::Vacant(entry) => {
@@ -291,7 +310,10 @@ impl FetchSession {
         }
 
         for topic in forgotten {
-            let key = TopicKey { name: topic.topic.clone(), id: topic.topic_id };
+            let key = TopicKey {
+                name: topic.topic.clone(),
+                id: topic.topic_id,
+            };
             for partition in &topic.partitions {
                 self.indexes.remove(&(key.clone(), *partition));
             }
@@ -302,7 +324,8 @@ impl FetchSession {
             indexes.contains_key(&(remaining.topic.clone(), remaining.partition))
         });
         for (index, remaining) in self.partitions.iter().enumerate() {
-            self.indexes.insert((remaining.topic.clone(), remaining.partition), index);
+            self.indexes
+                .insert((remaining.topic.clone(), remaining.partition), index);
         }
     }
 
@@ -311,13 +334,18 @@ impl FetchSession {
         let Some(&index) = self.indexes.get(&(topic.clone(), response.partition_index)) else {
             return true;
         };
-        let Some(partition) = self.partitions.get_mut(index) else { return true };
+        let Some(partition) = self.partitions.get_mut(index) else {
+            return true;
+        };
         let reported = ReportedState {
             high_watermark: response.high_watermark,
             log_start: response.log_start_offset,
             error: response.error_code,
         };
-        let has_records = response.records.as_ref().is_some_and(|records| !records.is_empty());
+        let has_records = response
+            .records
+            .as_ref()
+            .is_some_and(|records| !records.is_empty());
         if has_records {
             // The next fetch starts after this partition, so that none starves.
             self.first_to_read = index + 1;
@@ -363,12 +391,22 @@ fn next_positive(value: i32) -> i32 {
 
 /// The partitions that a request names. Copies topic names, as they outlive the receive buffer.
 fn requested_partitions(request: FetchRequest) -> Vec<RequestedPartition> {
-    let partition_count = request.topics.iter().map(|topic| topic.partitions.len()).sum();
+    let partition_count = request
+        .topics
+        .iter()
+        .map(|topic| topic.partitions.len())
+        .sum();
     let mut requested = Vec::with_capacity(partition_count);
     for topic in request.topics {
-        let key = TopicKey { name: topic.topic.deep_copy(), id: topic.topic_id };
+        let key = TopicKey {
+            name: topic.topic.deep_copy(),
+            id: topic.topic_id,
+        };
         requested.extend(
-            topic.partitions.iter().map(|partition| RequestedPartition::new(&key, partition)),
+            topic
+                .partitions
+                .iter()
+                .map(|partition| RequestedPartition::new(&key, partition)),
         );
     }
     requested

@@ -39,8 +39,9 @@ pub(crate) async fn serve(
             next_response.set(follower.next_response(&find_replica));
             send_queue.push(Chunk::Bytes(encode_response_header(&partitions)?.into()));
             let copy_max = copy_bytes_max(broker);
-            for chunk in
-                partitions.iter().flat_map(|partition| replication_chunks(partition, copy_max))
+            for chunk in partitions
+                .iter()
+                .flat_map(|partition| replication_chunks(partition, copy_max))
             {
                 send_queue.push(chunk);
             }

@@ -65,7 +65,9 @@ impl ReceiveBuffer {
 
     /// Takes the next complete request frame out of the buffer, without its length prefix. `None` until all of it has arrived.
     pub(crate) fn next_frame(&mut self) -> Result<Option<Bytes>, BadLength> {
-        let Some(len) = self.declared_len()? else { return Ok(None) };
+        let Some(len) = self.declared_len()? else {
+            return Ok(None);
+        };
         if self.buffer.len() < LENGTH_BYTES + len {
             return Ok(None);
         }
@@ -90,7 +92,9 @@ impl ReceiveBuffer {
 
     /// The API key of the next frame, if it was received.
     pub(crate) fn next_api_key(&self) -> Option<i16> {
-        let key = self.buffer.get(LENGTH_BYTES..LENGTH_BYTES + API_KEY_BYTES)?;
+        let key = self
+            .buffer
+            .get(LENGTH_BYTES..LENGTH_BYTES + API_KEY_BYTES)?;
         Some(i16::from_be_bytes(key.try_into().ok()?))
     }
 
@@ -121,7 +125,8 @@ impl ReceiveBuffer {
         stream: &Stream,
         awaited: AwaitedFromPeer,
     ) -> Result<(), PeerStalled> {
-        self.memory_grant.poll_peer_progress(context, "kafka", awaited, || stream.socket())
+        self.memory_grant
+            .poll_peer_progress(context, "kafka", awaited, || stream.socket())
     }
 
     /// Reads from the socket, and frees the buffer if there is nothing to read and it is nearly empty. Returns the number of bytes, 0 at the end of the stream.
@@ -198,7 +203,9 @@ impl ReceiveBuffer {
 
         // Take the preferred size only if the budget has it right away. Wait only for the size that is needed.
         let new_size = if preferred > needed
-            && self.memory_grant.try_reserve_optional(budgeted_bytes(buffered + preferred))
+            && self
+                .memory_grant
+                .try_reserve_optional(budgeted_bytes(buffered + preferred))
         {
             buffered + preferred
         } else {
@@ -228,7 +235,9 @@ impl ReceiveBuffer {
 
     /// The length that the next frame declares. `None` until its length prefix has arrived.
     fn declared_len(&self) -> Result<Option<usize>, BadLength> {
-        let Some(prefix) = self.buffer.first_chunk::<LENGTH_BYTES>() else { return Ok(None) };
+        let Some(prefix) = self.buffer.first_chunk::<LENGTH_BYTES>() else {
+            return Ok(None);
+        };
         let declared = i32::from_be_bytes(*prefix);
         match usize::try_from(declared) {
             Ok(len) if len > 0 && len <= self.frame_bytes_max => Ok(Some(len)),
@@ -239,7 +248,9 @@ impl ReceiveBuffer {
 
 /// How much free space to add to a buffer that has `buffered` bytes of a frame and lacks `missing` bytes of it. It adds at most four times what was received, so that a false length cannot claim much memory. The steps are that large because each one copies.
 fn growth_bytes(buffered: usize, missing: usize) -> usize {
-    missing.min(buffered.saturating_mul(4)).max(INITIAL_BUFFER_BYTES.saturating_sub(buffered))
+    missing
+        .min(buffered.saturating_mul(4))
+        .max(INITIAL_BUFFER_BYTES.saturating_sub(buffered))
 }
 
 /// The part of an allocation that the budget counts.

@@ -52,7 +52,10 @@ impl Server {
     /// Like [`Server::listen`], for the listener that the configuration calls `name`. Its clients are
     /// told to connect to the endpoints with that name.
     pub fn listen_as(&self, name: &str, listener: Listener) {
-        let server = ServerState { listener_name: Arc::from(name), ..(*self.state).clone() };
+        let server = ServerState {
+            listener_name: Arc::from(name),
+            ..(*self.state).clone()
+        };
         self.spawn_accept_loop(Arc::new(server), listener);
     }
 
@@ -64,9 +67,10 @@ impl Server {
             serve_connection(tasks.stop_guard(), server.clone(), stream, peer, permit)
         };
         let connection_table = self.state.broker.connections().clone();
-        self.tasks.spawn_supervised(&self.state.broker.env().supervisor, async move {
-            listeners::accept_loop(&mut listener, &counts, Some(&connection_table), serve).await
-        });
+        self.tasks
+            .spawn_supervised(&self.state.broker.env().supervisor, async move {
+                listeners::accept_loop(&mut listener, &counts, Some(&connection_table), serve).await
+            });
     }
 
     /// Stops accepting connections and ends the open ones. Records already appended stay.
@@ -95,7 +99,9 @@ async fn serve_connection(
     let connection = match Box::pin(authenticate_connection(&server, stream, peer)).await {
         // The user has reached its limit on connections.
         Some((_, session))
-            if session.caller().is_some_and(|caller| !permit.assign_user(&caller)) =>
+            if session
+                .caller()
+                .is_some_and(|caller| !permit.assign_user(&caller)) =>
         {
             return;
         }

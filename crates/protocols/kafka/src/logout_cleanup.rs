@@ -21,16 +21,23 @@ const PRODUCER_TTL: Duration = Duration::from_secs(24 * 3_600);
 impl RequestContext {
     /// Registers a cleanup that removes this member from its classic group if an operator ends the caller's session. Otherwise the member would keep its partitions until its session timeout.
     pub(crate) fn leave_group_on_logout(&self, broker: &Arc<Broker>, group: &str, member: &str) {
-        let Some(authorizer) = &self.authorizer else { return };
+        let Some(authorizer) = &self.authorizer else {
+            return;
+        };
         broker.guard().release_on_revocation(
             &authorizer.caller,
             ("member", group, member),
             MEMBER_TTL,
             || {
-                let members =
-                    vec![LeavingMember { member_id: member.to_owned(), instance_id: None }];
+                let members = vec![LeavingMember {
+                    member_id: member.to_owned(),
+                    instance_id: None,
+                }];
                 let broker = Arc::downgrade(broker);
-                let leave = LeaveRequest { group_id: group.to_owned(), members };
+                let leave = LeaveRequest {
+                    group_id: group.to_owned(),
+                    members,
+                };
                 async move {
                     if let Some(broker) = broker.upgrade() {
                         broker.groups().request(GroupRequest::Leave(leave)).await;
@@ -56,7 +63,9 @@ impl RequestContext {
         transactional_id: &str,
         producer: Producer,
     ) {
-        let Some(authorizer) = &self.authorizer else { return };
+        let Some(authorizer) = &self.authorizer else {
+            return;
+        };
         broker.guard().release_on_revocation(
             &authorizer.caller,
             ("producer", transactional_id),

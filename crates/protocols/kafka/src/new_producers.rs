@@ -83,7 +83,13 @@ impl NewProducerLimiter {
         }
         let message = format!("{user} has its share of max.new.producers");
         broker::refusals::record_limit_hit("kafka", &message);
-        Some(AppendError::InvalidRecord { message, records: Vec::new() }.into())
+        Some(
+            AppendError::InvalidRecord {
+                message,
+                records: Vec::new(),
+            }
+            .into(),
+        )
     }
 
     /// Counts a producer that is new to the partition against the caller's per-user limit.
@@ -97,7 +103,9 @@ impl NewProducerLimiter {
         let Some(user) = context.user() else { return };
         let Ok(log) = partition.log() else { return };
         let expiration = Duration::from_millis(log.config().producer_id_expiration_ms);
-        self.update_counts(broker, expiration, |counts, now, _| counts.add(user, now, expiration));
+        self.update_counts(broker, expiration, |counts, now, _| {
+            counts.add(user, now, expiration)
+        });
     }
 
     /// Drops expired producer counts, calls `update` with the counts, the current time and the limit, and refreshes the flag `is_near_limit` for the fast path.
@@ -114,7 +122,8 @@ impl NewProducerLimiter {
         let outcome = update(&mut counts, now, max);
         let used = counts.by_user.total();
         // Assume the worst case, in which one user has all `used` producers and adds one more.
-        self.is_near_limit.store(!share::fits_user_limit((used, max), 1, || used), Relaxed);
+        self.is_near_limit
+            .store(!share::fits_user_limit((used, max), 1, || used), Relaxed);
         outcome
     }
 }
@@ -124,7 +133,10 @@ impl ProducerCounts {
     fn add(&mut self, user: &Arc<str>, now: Duration, expiration: Duration) {
         let is_over = |period: &Period| now.saturating_sub(period.start) > expiration / PERIODS;
         if self.periods.back().is_none_or(is_over) {
-            self.periods.push_back(Period { start: now, producers_by_user: HashMap::new() });
+            self.periods.push_back(Period {
+                start: now,
+                producers_by_user: HashMap::new(),
+            });
         }
 
         if let Some(period) = self.periods.back_mut() {

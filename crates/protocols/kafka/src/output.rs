@@ -72,7 +72,11 @@ impl Chunk {
                 bytes.advance(taken);
                 taken
             }
-            Chunk::File(FileChunk { region, cached_bytes, loaded }) => {
+            Chunk::File(FileChunk {
+                region,
+                cached_bytes,
+                loaded,
+            }) => {
                 let taken = sent.min(region.len);
                 *cached_bytes = cached_bytes.saturating_sub(taken);
                 loaded.advance(taken.min(loaded.len()));
@@ -86,7 +90,11 @@ impl Chunk {
 
 impl FileChunk {
     pub(crate) fn new(region: Region) -> FileChunk {
-        FileChunk { region, cached_bytes: 0, loaded: Bytes::new() }
+        FileChunk {
+            region,
+            cached_bytes: 0,
+            loaded: Bytes::new(),
+        }
     }
 
     /// Makes sure that the next `COLD_READ_BYTES` of the file region can be sent without blocking on the disk. Either they are in the page cache, or a thread of the `cold_reads` pool loads them into a buffer. `cold_read` holds that load while it runs.
@@ -181,7 +189,10 @@ impl SendQueue {
         }
         let memory_bytes = chunk.memory_bytes();
         self.memory_bytes += memory_bytes;
-        self.chunks.push_back(QueuedChunk { chunk, memory_bytes });
+        self.chunks.push_back(QueuedChunk {
+            chunk,
+            memory_bytes,
+        });
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -247,8 +258,10 @@ impl SendQueue {
         stream: &mut Stream,
         cold_reads: &ColdReads,
     ) -> Poll<io::Result<usize>> {
-        if let Some(QueuedChunk { chunk: Chunk::File(file), memory_bytes }) =
-            self.chunks.front_mut()
+        if let Some(QueuedChunk {
+            chunk: Chunk::File(file),
+            memory_bytes,
+        }) = self.chunks.front_mut()
         {
             ready!(file.poll_load(context, &mut self.cold_read, cold_reads))?;
             // Until it is sent, a region counts as much memory as the largest part that was loaded from it.
@@ -268,7 +281,9 @@ impl SendQueue {
                 let mut slices = [IoSlice::new(&[]); SLICES_MAX];
                 let mut count = 0;
                 for (slice, queued) in slices.iter_mut().zip(&self.chunks) {
-                    let Chunk::Bytes(bytes) = &queued.chunk else { break };
+                    let Chunk::Bytes(bytes) = &queued.chunk else {
+                        break;
+                    };
                     *slice = IoSlice::new(bytes);
                     count += 1;
                 }
@@ -287,7 +302,13 @@ impl SendQueue {
     /// Removes `sent` bytes from the front of the queue.
     fn advance(&mut self, mut sent: usize) {
         while sent > 0 {
-            let Some(QueuedChunk { chunk, memory_bytes }) = self.chunks.front_mut() else { return };
+            let Some(QueuedChunk {
+                chunk,
+                memory_bytes,
+            }) = self.chunks.front_mut()
+            else {
+                return;
+            };
             sent -= chunk.advance(sent);
             if chunk.is_empty() {
                 self.memory_bytes -= *memory_bytes;

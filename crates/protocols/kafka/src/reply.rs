@@ -65,13 +65,17 @@ impl EncodedResponse {
             match piece {
                 wire::Piece::Bytes(bytes) => chunks.push(Chunk::Bytes(bytes)),
                 wire::Piece::External { token, .. } => {
-                    let file_chunk =
-                        usize::try_from(token).ok().and_then(|token| file_chunks.get(token));
+                    let file_chunk = usize::try_from(token)
+                        .ok()
+                        .and_then(|token| file_chunks.get(token));
                     chunks.extend(file_chunk.cloned().map(Chunk::File));
                 }
             }
         }
-        EncodedResponse { chunks, close_after: None }
+        EncodedResponse {
+            chunks,
+            close_after: None,
+        }
     }
 
     /// The memory that the reply takes, in bytes.
@@ -81,7 +85,10 @@ impl EncodedResponse {
 
     /// An empty response that closes the connection.
     pub(crate) fn close_connection() -> EncodedResponse {
-        EncodedResponse { chunks: SmallVec::new(), close_after: Some(CloseAfter::EncodingFailed) }
+        EncodedResponse {
+            chunks: SmallVec::new(),
+            close_after: Some(CloseAfter::EncodingFailed),
+        }
     }
 
     /// Closes the connection after this response if the node cannot reach its cluster. A client that stays connected asks only this node for the leaders, and would never learn of the new ones.
@@ -96,13 +103,19 @@ impl EncodedResponse {
 impl Reply {
     /// Parks a request. Later requests wait until it is answered, as in Kafka.
     pub(crate) fn later(future: impl Future<Output = EncodedResponse> + Send + 'static) -> Reply {
-        Reply::Later(ParkedRequest { future: Box::pin(future), allows_produce_pipelining: false })
+        Reply::Later(ParkedRequest {
+            future: Box::pin(future),
+            allows_produce_pipelining: false,
+        })
     }
 
     /// Parks a request that has taken effect already. Later Produce requests may be dispatched meanwhile.
     pub(crate) fn later_pipelined(
         future: impl Future<Output = EncodedResponse> + Send + 'static,
     ) -> Reply {
-        Reply::Later(ParkedRequest { future: Box::pin(future), allows_produce_pipelining: true })
+        Reply::Later(ParkedRequest {
+            future: Box::pin(future),
+            allows_produce_pipelining: true,
+        })
     }
 }

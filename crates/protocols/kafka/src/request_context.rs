@@ -33,7 +33,11 @@ impl RequestContext {
     /// Decodes the body of the request. `Err` says why the version is not served or the body is malformed.
     pub(crate) fn decode_request<R: Request>(&self, mut body: Bytes) -> Result<R, String> {
         if !R::VERSIONS.contains(&self.version) {
-            return Err(format!("{} version {} is not served", R::NAME, self.version));
+            return Err(format!(
+                "{} version {} is not served",
+                R::NAME,
+                self.version
+            ));
         }
         R::decode_with_array_limit(&mut body, self.version, REQUEST_ARRAY_BYTES_MAX)
             .map_err(|error| error.to_string())
@@ -54,9 +58,15 @@ impl RequestContext {
         let Some(authorizer) = &self.authorizer else {
             // Without authorization and quotas there is nothing to throttle.
             let caller = self.caller(broker);
-            let requester =
-                Requester { caller, client_id: "".into(), throttling: QuotaEnforcement::Exempt };
-            return broker.administration().execute(requester, operations, mode).await;
+            let requester = Requester {
+                caller,
+                client_id: "".into(),
+                throttling: QuotaEnforcement::Exempt,
+            };
+            return broker
+                .administration()
+                .execute(requester, operations, mode)
+                .await;
         };
 
         // Newer versions know the error for an exceeded quota (KIP-599), so they are rejected. Older ones are only paused. Other APIs have no such quota.
@@ -87,7 +97,9 @@ impl RequestContext {
         operation: O,
         mode: ExecutionMode,
     ) -> AdminResult<O> {
-        self.execute_admin(broker, vec![operation], mode).await.swap_remove(0)
+        self.execute_admin(broker, vec![operation], mode)
+            .await
+            .swap_remove(0)
     }
 
     /// Encodes a response.

@@ -65,7 +65,10 @@ impl Session {
     pub(crate) fn intern_client_id(&mut self, client_id: Option<Str>) -> Option<Str> {
         if client_id != self.client_id {
             let detached = client_id.map(|name| name.deep_copy());
-            if detached.as_ref().is_some_and(|name| name.len() > CACHED_CLIENT_ID_BYTES_MAX) {
+            if detached
+                .as_ref()
+                .is_some_and(|name| name.len() > CACHED_CLIENT_ID_BYTES_MAX)
+            {
                 return detached;
             }
             if let Some(name) = &detached {
@@ -116,7 +119,9 @@ impl Session {
     /// Ready once the client's quota throttle is over, so that its next request may run. Most clients back off by themselves (KIP-219); this holds back those that do not.
     #[inline]
     pub(crate) fn poll_throttle(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        let Some(peer) = &self.peer else { return Poll::Ready(()) };
+        let Some(peer) = &self.peer else {
+            return Poll::Ready(());
+        };
         if self.throttle.is_none() {
             self.throttle = peer.start_throttle();
         }
@@ -135,7 +140,10 @@ impl PeerState {
     pub(crate) fn throttle_for(&self, duration: Duration, quota: ClientQuota) {
         let end = self.broker.env().clock.monotonic() + duration;
         let mut until = self.throttled_until.lock();
-        if until.as_ref().is_none_or(|(current_end, _)| *current_end < end) {
+        if until
+            .as_ref()
+            .is_none_or(|(current_end, _)| *current_end < end)
+        {
             *until = Some((end, quota));
         }
     }

@@ -61,17 +61,26 @@ impl ShareSessions {
         if epoch == OPENING_EPOCH && !sessions.contains_key(&key) {
             let user = context.user().cloned();
             let Some(permit) =
-                self.session_permits.take_for(user, 1, broker.config().share_sessions_max)
+                self.session_permits
+                    .take_for(user, 1, broker.config().share_sessions_max)
             else {
                 let message = "The broker has reached group.share.max.share.sessions, or the user has its share.";
                 broker::refusals::record_limit_hit("kafka", &message);
                 return Err(ApiError::new(ErrorCode::ShareSessionLimitReached, message));
             };
-            let consumer =
-                Arc::new(QueueConsumer::new(broker.queues().clone(), key.0.clone(), key.1.clone()));
+            let consumer = Arc::new(QueueConsumer::new(
+                broker.queues().clone(),
+                key.0.clone(),
+                key.1.clone(),
+            ));
             sessions.insert(
                 key.clone(),
-                ShareSession { consumer, next_epoch: epoch, peer, _permit: permit },
+                ShareSession {
+                    consumer,
+                    next_epoch: epoch,
+                    peer,
+                    _permit: permit,
+                },
             );
         }
 
@@ -83,7 +92,10 @@ impl ShareSessions {
         };
 
         if ![OPENING_EPOCH, CLOSING_EPOCH, session.next_epoch].contains(&epoch) {
-            let message = format!("The share session expects the epoch {}.", session.next_epoch);
+            let message = format!(
+                "The share session expects the epoch {}.",
+                session.next_epoch
+            );
             return Err(ApiError::new(ErrorCode::InvalidShareSessionEpoch, message));
         }
 
@@ -98,8 +110,11 @@ impl ShareSessions {
 
     /// Closes the share sessions that were last used on the connection from `peer`, which releases their records.
     pub(crate) fn close_sessions_of(&self, peer: SocketAddr) {
-        let ended: Vec<_> =
-            self.sessions.lock().extract_if(|_, session| session.peer == peer).collect();
+        let ended: Vec<_> = self
+            .sessions
+            .lock()
+            .extract_if(|_, session| session.peer == peer)
+            .collect();
         for (_, session) in &ended {
             session.consumer.close();
         }

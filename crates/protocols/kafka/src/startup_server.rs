@@ -45,7 +45,10 @@ impl StartupServer {
             guard: waiting.guard().clone(),
             listener: waiting.config().node_listener.as_str().into(),
         };
-        StartupServer { close, serving: env::spawn(serve(node, listener, closed)) }
+        StartupServer {
+            close,
+            serving: env::spawn(serve(node, listener, closed)),
+        }
     }
 
     /// Ends all connections, and returns the listener. `None` if the task failed.
@@ -73,7 +76,10 @@ async fn serve(
     let unlimited = (usize::MAX, "none");
     let counts = ConnectionCounter::new(
         "kafka",
-        move |_| ConnectionLimits { total: unlimited, per_ip: unlimited },
+        move |_| ConnectionLimits {
+            total: unlimited,
+            per_ip: unlimited,
+        },
         None,
     );
     let serve = |stream, peer: SocketAddr, _| {
@@ -97,10 +103,15 @@ async fn serve_startup_connection(
     stream: Stream,
     address: IpAddr,
 ) -> Option<()> {
-    let StartingNode { messages, guard, listener } = node;
+    let StartingNode {
+        messages,
+        guard,
+        listener,
+    } = node;
     let _unauthenticated_permit = guard.track_unauthenticated(address)?;
-    let AdmittedConnection { mut stream, caller, .. } =
-        env::clock::timeout(LOGIN_WITHIN, guard.admit(&listener, stream, address)).await??;
+    let AdmittedConnection {
+        mut stream, caller, ..
+    } = env::clock::timeout(LOGIN_WITHIN, guard.admit(&listener, stream, address)).await??;
     if !guard.is_auth_disabled() && !caller.is_node() {
         env::clock::sleep(LOGIN_WITHIN).await;
         return None;
@@ -112,8 +123,10 @@ async fn serve_startup_connection(
             let header = frame::decode_request_header(&mut request).ok()?;
             let version = header.api_version;
             let correlation_id = header.correlation_id;
-            let is_node =
-                header.client_id.as_deref().is_some_and(|name| INTERNAL_CLIENT_IDS.contains(&name));
+            let is_node = header
+                .client_id
+                .as_deref()
+                .is_some_and(|name| INTERNAL_CLIENT_IDS.contains(&name));
             let response = match header.api_key {
                 // The connection ends when the start is complete, and the client connects again.
                 _ if !is_node => return std::future::pending().await,

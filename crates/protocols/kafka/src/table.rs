@@ -147,7 +147,9 @@ fn append_to_response<R: 'static, E: Clone + Send + Sync + 'static>(
     if entries.is_empty() {
         return Ok(None);
     }
-    filter_response(Ok(None), move |_, response| list(response).extend_from_slice(&entries))
+    filter_response(Ok(None), move |_, response| {
+        list(response).extend_from_slice(&entries)
+    })
 }
 
 /// Arranges for `filter` to change the handler's response, typically to hide what the client may not see. It runs before any amendment that `authorization` already has, so it does not remove the entries for denied items.

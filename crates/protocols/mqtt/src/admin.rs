@@ -21,7 +21,12 @@ impl MqttAgent {
     /// Counts the sessions and the retained messages of the cluster.
     pub async fn count_sessions(&self) -> Result<ShardStats> {
         self.require_cluster_permission(Action::Describe)?;
-        let replies = self.fanout.shard_client.call_all_shards(Request::Stats).await?.into_iter();
+        let replies = self
+            .fanout
+            .shard_client
+            .call_all_shards(Request::Stats)
+            .await?
+            .into_iter();
         replies
             .map(|reply| {
                 if let Reply::Stats(census) = reply {
@@ -55,10 +60,16 @@ impl MqttAgent {
     pub async fn sessions(&self, prefix: &str, after: &str, count: usize) -> Result<Vec<Summary>> {
         self.require_cluster_permission(Action::Describe)?;
         let count = count.min(LISTED_SESSIONS_MAX);
-        let request = Request::List { prefix: prefix.to_owned(), after: after.to_owned(), count };
+        let request = Request::List {
+            prefix: prefix.to_owned(),
+            after: after.to_owned(),
+            count,
+        };
         let mut sessions = Vec::new();
         for reply in self.fanout.shard_client.call_all_shards(request).await? {
-            let Reply::Listed(shard_sessions) = reply else { return Err(incomplete_response()) };
+            let Reply::Listed(shard_sessions) = reply else {
+                return Err(incomplete_response());
+            };
             sessions.extend(shard_sessions);
         }
 
@@ -70,7 +81,10 @@ impl MqttAgent {
     /// One session with its subscriptions.
     pub async fn session(&self, client_id: &str) -> Result<(Summary, Vec<Subscription>)> {
         self.require_cluster_permission(Action::Describe)?;
-        match self.call_session_shard(client_id, Request::Describe(client_id.into())).await? {
+        match self
+            .call_session_shard(client_id, Request::Describe(client_id.into()))
+            .await?
+        {
             Reply::Described(summary, subscriptions) => Ok((*summary, subscriptions)),
             _ => Err(incomplete_response()),
         }
@@ -83,7 +97,10 @@ impl MqttAgent {
         let holder = summary
             .holder
             .ok_or_else(|| Kind::Conflict.error("The client has a session, but no connection."))?;
-        self.fanout.shard_client.evict(holder, Eviction::Operator).await;
+        self.fanout
+            .shard_client
+            .evict(holder, Eviction::Operator)
+            .await;
         self.audit("DisconnectMqttClient", client_id, Ok(()))
     }
 
@@ -91,9 +108,15 @@ impl MqttAgent {
     pub async fn delete_session(&self, client_id: &str) -> Result<()> {
         self.require_cluster_permission(Action::Alter)?;
         for evictions in 0..EVICTIONS_MAX {
-            match self.call_session_shard(client_id, Request::Delete(client_id.into())).await {
+            match self
+                .call_session_shard(client_id, Request::Delete(client_id.into()))
+                .await
+            {
                 Ok(Reply::InUseBy(holder)) => {
-                    self.fanout.shard_client.evict(holder, Eviction::Operator).await;
+                    self.fanout
+                        .shard_client
+                        .evict(holder, Eviction::Operator)
+                        .await;
                 }
                 Err(error) if !error.is(Kind::NotFound) || evictions == 0 => return Err(error),
                 // After an eviction, `NotFound` is a success too: the session may have ended with its connection.
@@ -124,12 +147,18 @@ impl MqttAgent {
             .await?;
         let now_ms = shard_client.now_ms();
         page.found.retain(|retained| {
-            retained.message.expires_ms.is_none_or(|expires_ms| expires_ms > now_ms)
+            retained
+                .message
+                .expires_ms
+                .is_none_or(|expires_ms| expires_ms > now_ms)
                 && self.may_read_retained(retained)
         });
         self.charge_quota_and_wait(
             QuotaKind::Fetch,
-            page.found.iter().map(|retained| retained.message.payload.len()).sum(),
+            page.found
+                .iter()
+                .map(|retained| retained.message.payload.len())
+                .sum(),
         )
         .await;
         Ok(page)
@@ -143,13 +172,21 @@ impl MqttAgent {
         // Each shard first catches up to the present end offsets, so that the caller sees what it has published before.
         let shard_client = &self.fanout.shard_client;
         let end_offsets = shard_client
-            .end_offsets(&crate::driver::mapping::mapped_partitions(shard_client.node(), |_| true))
+            .end_offsets(&crate::driver::mapping::mapped_partitions(
+                shard_client.node(),
+                |_| true,
+            ))
             .await?;
-        shard_client.call_all_shards(Request::wait_for_scan(end_offsets)).await?;
+        shard_client
+            .call_all_shards(Request::wait_for_scan(end_offsets))
+            .await?;
         let mut branches = Vec::new();
         let mut has_more = false;
-        for reply in
-            self.fanout.shard_client.call_all_shards(Request::Branches(prefix.to_owned())).await?
+        for reply in self
+            .fanout
+            .shard_client
+            .call_all_shards(Request::Branches(prefix.to_owned()))
+            .await?
         {
             let Reply::Branches(shard_branches, is_truncated) = reply else {
                 return Err(incomplete_response());
@@ -159,7 +196,10 @@ impl MqttAgent {
         }
 
         branches.retain(|branch| {
-            branch.kept.as_ref().is_none_or(|(retained, _)| self.may_read_retained(retained))
+            branch
+                .kept
+                .as_ref()
+                .is_none_or(|(retained, _)| self.may_read_retained(retained))
         });
         branches.sort_unstable_by(|one, other| one.path.cmp(&other.path));
         branches.dedup_by(|one, other| one.path == other.path);
@@ -182,8 +222,15 @@ impl MqttAgent {
             shard_client.ensure_shards().await?;
         }
 
-        self.charge_quota_and_wait(QuotaKind::Produce, record::size_of(message)).await;
-        shard_client.publish(message, self.client_id(), self.caller().principal_and_address()).await
+        self.charge_quota_and_wait(QuotaKind::Produce, record::size_of(message))
+            .await;
+        shard_client
+            .publish(
+                message,
+                self.client_id(),
+                self.caller().principal_and_address(),
+            )
+            .await
     }
 
     /// Sends a request to the shard of a client's session. Fails with "no such session" if the session or the state topic is missing.

@@ -31,19 +31,32 @@ impl MqttAgent {
     /// Wraps an agent. [`crate::attach`] must have been called for its gateway.
     #[must_use]
     pub fn new(agent: Agent) -> MqttAgent {
-        MqttAgent { fanout: agent.gateway().extension(), agent }
+        MqttAgent {
+            fanout: agent.gateway().extension(),
+            agent,
+        }
     }
 
     /// Whether the ACLs allow the caller `action` on the MQTT topic `mqtt_topic`, whose records are stored in `topic`.
     pub(crate) fn is_authorized(&self, action: Action, mqtt_topic: &str, topic: &str) -> bool {
-        let identity = (self.caller().principal(), self.caller().address(), &**self.client_id());
-        self.gateway().guard().permits_mqtt_topic(identity, action, (mqtt_topic, topic))
+        let identity = (
+            self.caller().principal(),
+            self.caller().address(),
+            &**self.client_id(),
+        );
+        self.gateway()
+            .guard()
+            .permits_mqtt_topic(identity, action, (mqtt_topic, topic))
     }
 
     /// Fails unless the caller may publish to the MQTT topic `mqtt_topic`. For `$delayed/SECONDS/NAME`, it checks `NAME`.
     pub(crate) fn authorize_publish(&self, config: &MqttConfig, mqtt_topic: &str) -> Result<()> {
         let mqtt_topic = published_name(mqtt_topic)?;
-        self.authorize(Action::Write, mqtt_topic, &config.rule_for(mqtt_topic).topic)
+        self.authorize(
+            Action::Write,
+            mqtt_topic,
+            &config.rule_for(mqtt_topic).topic,
+        )
     }
 
     /// Whether the caller may publish to or read at least one MQTT topic.

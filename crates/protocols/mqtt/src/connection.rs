@@ -108,7 +108,10 @@ enum CloseReason {
 /// A request that the connection awaits, doing nothing else meanwhile.
 enum BlockingRequest {
     /// A SUBSCRIBE with its packet id.
-    Subscribe { id: u16, requests: Vec<Option<SubscriptionRequest>> },
+    Subscribe {
+        id: u16,
+        requests: Vec<Option<SubscriptionRequest>>,
+    },
     /// Prepares the topic that stores messages with this MQTT topic name.
     CreateTopicFor(String),
     /// Asks the shard to reserve space for a retained message with this MQTT topic and size.
@@ -152,7 +155,10 @@ fn eviction_error(eviction: Eviction) -> Fault {
 
 impl Negotiated {
     fn recipient(self) -> Recipient {
-        Recipient { version: self.version, packet_bytes_max: self.sent_bytes_max as usize }
+        Recipient {
+            version: self.version,
+            packet_bytes_max: self.sent_bytes_max as usize,
+        }
     }
 }
 
@@ -183,7 +189,13 @@ impl Connection {
         resumed: Option<ResumedProgress>,
     ) -> Box<Connection> {
         let ResumedProgress { progress, is_stale } = resumed.unwrap_or_default();
-        let Progress { sent, last_id, received: unreleased, outboxes: outbox_count, .. } = progress;
+        let Progress {
+            sent,
+            last_id,
+            received: unreleased,
+            outboxes: outbox_count,
+            ..
+        } = progress;
         Box::new(Connection {
             stream,
             input,
@@ -234,7 +246,8 @@ impl Connection {
                     Some(self.session.reserve_retained_space(&name, bytes).await?);
             }
         }
-        self.deadlines.restart_keep_alive(self.negotiated.keep_alive_seconds);
+        self.deadlines
+            .restart_keep_alive(self.negotiated.keep_alive_seconds);
         Ok(())
     }
 
@@ -264,8 +277,11 @@ impl Connection {
         self.begin_save(context)?;
         self.flush_output(context);
 
-        let reading =
-            if blocking_request.is_some() { ReadState::PausedByNode } else { self.read_state() };
+        let reading = if blocking_request.is_some() {
+            ReadState::PausedByNode
+        } else {
+            self.read_state()
+        };
         self.release_input_memory(context, reading);
         if let Phase::Ending(end) = self.phase
             && self.request_queue.is_idle()
@@ -288,15 +304,21 @@ impl Connection {
     ///
     /// After a takeover by another connection, this one still reads for a short time, because the client may have sent messages before it reconnected. Any other eviction ends the reading at once.
     fn poll_eviction(&mut self, context: &Context<'_>) {
-        let Poll::Ready(eviction) = self.session.poll_eviction(context) else { return };
+        let Poll::Ready(eviction) = self.session.poll_eviction(context) else {
+            return;
+        };
         if matches!(self.phase, Phase::Open) {
             self.phase = match eviction {
                 Eviction::TakenOver => Phase::TakenOver,
                 _ => Phase::Ending(eviction_error(eviction).into()),
             };
         }
-        self.deadlines.forced_close.get_or_insert_with(|| Deadline::after(EVICTED_TIME));
-        self.deadlines.takeover_read.get_or_insert_with(|| Deadline::after(TAKEOVER_READ_TIME));
+        self.deadlines
+            .forced_close
+            .get_or_insert_with(|| Deadline::after(EVICTED_TIME));
+        self.deadlines
+            .takeover_read
+            .get_or_insert_with(|| Deadline::after(TAKEOVER_READ_TIME));
     }
 
     /// Reads and handles packets, unless the connection is ending. An error or a DISCONNECT starts the ending.
@@ -307,10 +329,17 @@ impl Connection {
             return;
         }
 
-        let outcome = if self.may_read() { self.poll_input(context) } else { Ok(ReadStop::Paused) };
+        let outcome = if self.may_read() {
+            self.poll_input(context)
+        } else {
+            Ok(ReadStop::Paused)
+        };
         let is_taken_over = matches!(self.phase, Phase::TakenOver);
-        let is_out_of_time =
-            || self.deadlines.takeover_read.is_some_and(|deadline| deadline.has_passed());
+        let is_out_of_time = || {
+            self.deadlines
+                .takeover_read
+                .is_some_and(|deadline| deadline.has_passed())
+        };
         match outcome {
             Err(end) => self.phase = Phase::Ending(end),
             Ok(stop) if is_taken_over && (stop == ReadStop::Drained || is_out_of_time()) => {
@@ -337,7 +366,11 @@ impl Connection {
             }
         }
 
-        let unsent = if is_socket_full { self.output.unsent() } else { None };
+        let unsent = if is_socket_full {
+            self.output.unsent()
+        } else {
+            None
+        };
         let is_evicted_for_memory = self.slow_consumer_monitor.should_disconnect(
             context,
             (self.session.agent().gateway().budget(), "mqtt"),
@@ -369,7 +402,10 @@ impl Connection {
     }
 
     fn decoded_bytes(&self) -> DecodedMemory {
-        DecodedMemory { requests: self.request_queue.bytes, partial: 0 }
+        DecodedMemory {
+            requests: self.request_queue.bytes,
+            partial: 0,
+        }
     }
 
     /// Frees unneeded input buffers. Ends the connection if its client stalls while other connections wait for that memory.
@@ -411,13 +447,18 @@ impl Connection {
             let next_len = codec::frame_len(self.input.bytes())?.unwrap_or(0);
             let budget = self.session.agent().gateway().budget();
             let decoded = self.decoded_bytes();
-            if self.input.poll_reserve_memory(context, budget, decoded, next_len).is_pending() {
+            if self
+                .input
+                .poll_reserve_memory(context, budget, decoded, next_len)
+                .is_pending()
+            {
                 return Ok(ReadStop::Paused);
             }
 
             match self.input.poll_fill(context, &mut self.stream) {
                 Poll::Ready(Ok(())) => {
-                    self.deadlines.restart_keep_alive(self.negotiated.keep_alive_seconds);
+                    self.deadlines
+                        .restart_keep_alive(self.negotiated.keep_alive_seconds);
                 }
                 Poll::Ready(Err(_)) => return Err(CloseReason::Closed),
                 Poll::Pending => return Ok(ReadStop::Drained),
@@ -439,18 +480,22 @@ impl Connection {
             Packet::Ack(kind, id, reason) => self.handle_ack(kind, id, reason),
             Packet::Subscribe(id, requests) => {
                 let bytes = bytes + size_of_val(&*requests);
-                self.request_queue.push(Request::Subscribe(id, requests), bytes);
+                self.request_queue
+                    .push(Request::Subscribe(id, requests), bytes);
             }
             Packet::Unsubscribe(id, filters) => {
                 let bytes = bytes + size_of_val(&*filters);
-                self.request_queue.push(Request::Unsubscribe(id, filters), bytes);
+                self.request_queue
+                    .push(Request::Unsubscribe(id, filters), bytes);
             }
             Packet::Ping => self.output.tail().extend(encode::PINGRESP),
             Packet::Disconnect(reason, expiry_seconds) => {
                 if let Some(seconds) = expiry_seconds {
                     self.change_session_expiry(seconds)?;
                 }
-                return Err(CloseReason::Disconnected { keeps_will: reason != Reason::SUCCESS });
+                return Err(CloseReason::Disconnected {
+                    keeps_will: reason != Reason::SUCCESS,
+                });
             }
         }
         Ok(())
@@ -458,7 +503,13 @@ impl Connection {
 
     /// Applies the session expiry interval of a DISCONNECT.
     fn change_session_expiry(&mut self, seconds: u32) -> Result<(), Fault> {
-        let seconds_max = self.session.agent().gateway().config().mqtt.expiry_seconds_max;
+        let seconds_max = self
+            .session
+            .agent()
+            .gateway()
+            .config()
+            .mqtt
+            .expiry_seconds_max;
         let seconds = seconds.min(seconds_max);
         let is_allowed = self.negotiated.expiry_seconds > 0 || seconds == 0;
         Reason::PROTOCOL_ERROR
@@ -487,11 +538,23 @@ impl Connection {
             request_queue,
             ..
         } = *self;
-        let is_revoked = session.agent().gateway().guard().is_revoked(session.agent().caller());
-        let keeps_will =
-            !is_revoked && !matches!(close_reason, CloseReason::Disconnected { keeps_will: false });
-        session
-            .release(progress, Release { keeps_will, expiry_seconds: negotiated.expiry_seconds });
+        let is_revoked = session
+            .agent()
+            .gateway()
+            .guard()
+            .is_revoked(session.agent().caller());
+        let keeps_will = !is_revoked
+            && !matches!(
+                close_reason,
+                CloseReason::Disconnected { keeps_will: false }
+            );
+        session.release(
+            progress,
+            Release {
+                keeps_will,
+                expiry_seconds: negotiated.expiry_seconds,
+            },
+        );
 
         // Packets that wait for an unfinished save of the session must not be sent.
         output.drop_unsaved(session_saves.last_completed);

@@ -40,8 +40,14 @@ const BRIDGE_OPTION_PREFIXES: [&str; 12] = [
     "topic",
     "try_private",
 ];
-const TLS_OPTIONS: [&str; 6] =
-    ["cafile", "capath", "certfile", "keyfile", "ciphers", "tls_version"];
+const TLS_OPTIONS: [&str; 6] = [
+    "cafile",
+    "capath",
+    "certfile",
+    "keyfile",
+    "ciphers",
+    "tls_version",
+];
 
 /// The files that a configuration names.
 pub trait Files {
@@ -90,8 +96,13 @@ struct Options {
 
 /// The lines that are neither empty nor comments, with their numbers.
 fn lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
-    let trimmed = text.split("\r\n").flat_map(|part| part.split(['\n', '\r'])).map(str::trim);
-    (1..).zip(trimmed).filter(|(_, line)| !line.is_empty() && !line.starts_with('#'))
+    let trimmed = text
+        .split("\r\n")
+        .flat_map(|part| part.split(['\n', '\r']))
+        .map(str::trim);
+    (1..)
+        .zip(trimmed)
+        .filter(|(_, line)| !line.is_empty() && !line.starts_with('#'))
 }
 
 /// Reads a file, and fails on invalid UTF-8 outside comments. `files` has replaced such bytes with U+FFFD.
@@ -100,11 +111,14 @@ fn read(files: &mut dyn Files, path: &str) -> Result<String, String> {
     let invalid_line = lines(&text)
         .find(|(_, line)| line.contains(char::REPLACEMENT_CHARACTER))
         .map(|(number, _)| number);
-    invalid_line.map_or(Ok(text), |number| Err(format!("line {number} of {path} is not UTF-8")))
+    invalid_line.map_or(Ok(text), |number| {
+        Err(format!("line {number} of {path} is not UTF-8"))
+    })
 }
 
 fn first_word(line: &str) -> (&str, &str) {
-    line.split_once(char::is_whitespace).map_or((line, ""), |(word, rest)| (word, rest.trim()))
+    line.split_once(char::is_whitespace)
+        .map_or((line, ""), |(word, rest)| (word, rest.trim()))
 }
 
 /// Translates `mosquitto.conf` and the files that it names. A missing file is an error, because the permissions could come out wider.
@@ -116,7 +130,7 @@ pub fn translate(text: &str, files: &mut dyn Files) -> Result<Translation, Strin
         || lines(text).all(|(_, line)| ["user", "topic"].contains(&first_word(line).0))
     {
         return Err(
-            "this is empty or an ACL file; give the mosquitto.conf that names it".to_owned()
+            "this is empty or an ACL file; give the mosquitto.conf that names it".to_owned(),
         );
     }
     if options.port.is_some() || options.host.is_some() {
@@ -145,7 +159,9 @@ pub fn translate(text: &str, files: &mut dyn Files) -> Result<Translation, Strin
             "there is no acl_file, so each of these users may read and write all MQTT names"
                 .to_owned(),
         );
-        users.iter().for_each(|user| translation.add_acls(user, "readwrite", "#"));
+        users
+            .iter()
+            .for_each(|user| translation.add_acls(user, "readwrite", "#"));
     }
 
     let has_access_control =
@@ -171,7 +187,9 @@ pub fn translate(text: &str, files: &mut dyn Files) -> Result<Translation, Strin
             "as in Mosquitto, anybody who reaches a listener can read and write all MQTT names"
                 .to_owned()
         });
-        translation.settings.push("allow.insecure.listeners=true".to_owned());
+        translation
+            .settings
+            .push("allow.insecure.listeners=true".to_owned());
     }
     let addresses = Vec::from_iter(options.listeners.into_iter().map(|(address, _)| address));
     let listeners = settings::bindable_addresses(&addresses).join(",");
@@ -179,7 +197,11 @@ pub fn translate(text: &str, files: &mut dyn Files) -> Result<Translation, Strin
         0,
         format!(
             "mqtt.listeners={}",
-            if listeners.is_empty() { "127.0.0.1:1883" } else { &listeners }
+            if listeners.is_empty() {
+                "127.0.0.1:1883"
+            } else {
+                &listeners
+            }
         ),
     );
     Ok(translation)
@@ -196,7 +218,10 @@ impl Translation {
     ) -> Result<(), String> {
         for (number, line) in lines(text) {
             let (name, value) = first_word(line);
-            if !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte)) {
+            if !name
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte))
+            {
                 return Err(format!("line {number} is no option of mosquitto.conf"));
             }
 
@@ -275,19 +300,24 @@ impl Translation {
     fn read_passwords(&mut self, path: &str, text: &str) -> Vec<String> {
         let mut names = BTreeSet::new();
         for (number, line) in lines(text) {
-            let user = line.split_once(':').ok_or("it has no colon").and_then(|(name, hash)| {
-                let name = name.trim();
-                let hash = hash.split(':').next().unwrap_or_default().trim();
-                Accounts::check_name(name)?;
-                let credential = Credential::from_mosquitto_hash(hash)?;
-                names
-                    .insert(name.to_owned())
-                    .then(|| (name.to_owned(), credential))
-                    .ok_or("an earlier line has its user")
-            });
+            let user = line
+                .split_once(':')
+                .ok_or("it has no colon")
+                .and_then(|(name, hash)| {
+                    let name = name.trim();
+                    let hash = hash.split(':').next().unwrap_or_default().trim();
+                    Accounts::check_name(name)?;
+                    let credential = Credential::from_mosquitto_hash(hash)?;
+                    names
+                        .insert(name.to_owned())
+                        .then(|| (name.to_owned(), credential))
+                        .ok_or("an earlier line has its user")
+                });
             match user {
                 Ok(user) => self.accounts.users.push(user),
-                Err(why) => self.notes.push(format!("line {number} of {path} is left out: {why}")),
+                Err(why) => self
+                    .notes
+                    .push(format!("line {number} of {path} is left out: {why}")),
             }
         }
         names.into_iter().collect()
@@ -333,8 +363,9 @@ impl Translation {
                         "has %u inside a level, so it counts only for the users of the password file",
                     );
                     // Mosquitto lets no pattern apply to a user with such a name.
-                    let eligible_users =
-                        users.iter().filter(|user| !user.contains(['+', '#', '/', '%']));
+                    let eligible_users = users
+                        .iter()
+                        .filter(|user| !user.contains(['+', '#', '/', '%']));
                     let filters = eligible_users
                         .map(|user| (user, filter.replace("%u", user)))
                         .filter(|(_, filter)| names::AclPattern::is_valid(filter));
@@ -345,10 +376,18 @@ impl Translation {
                         "has a placeholder that Walser cannot fill, so it denies that whole level",
                     );
                     let levels = filter.split('/').map(|level| {
-                        if level.contains("%u") || level.contains("%c") { "+" } else { level }
+                        if level.contains("%u") || level.contains("%c") {
+                            "+"
+                        } else {
+                            level
+                        }
                     });
                     self.add_acls(
-                        if word == "topic" { user.unwrap_or(WILDCARD) } else { WILDCARD },
+                        if word == "topic" {
+                            user.unwrap_or(WILDCARD)
+                        } else {
+                            WILDCARD
+                        },
                         access,
                         &Vec::from_iter(levels).join("/"),
                     );
@@ -373,21 +412,30 @@ impl Translation {
     /// Adds denials for `$SYS` and the other `$` topics in the ACLs, because a leading wildcard covers them in Walser but not in Mosquitto. Where an explicit ACL rules a denial out, it adds a note instead.
     fn deny_dollar_topics(&mut self) {
         fn first_level(acl: &Acl) -> &str {
-            acl.mqtt_filter().and_then(|pattern| pattern.split('/').next()).unwrap_or_default()
+            acl.mqtt_filter()
+                .and_then(|pattern| pattern.split('/').next())
+                .unwrap_or_default()
         }
         let allow_acls = self.accounts.rules.iter().filter(|acl| acl.allows);
         let everybody = principal_of(WILDCARD);
-        let dollar_acls =
-            Vec::from_iter(allow_acls.clone().filter(|acl| first_level(acl).starts_with('$')));
+        let dollar_acls = Vec::from_iter(
+            allow_acls
+                .clone()
+                .filter(|acl| first_level(acl).starts_with('$')),
+        );
 
         let mut denials = BTreeSet::new();
         let mut warnings = BTreeSet::new();
-        for level in
-            BTreeSet::from_iter(dollar_acls.iter().map(|acl| first_level(acl)).chain(["$SYS"]))
-        {
+        for level in BTreeSet::from_iter(
+            dollar_acls
+                .iter()
+                .map(|acl| first_level(acl))
+                .chain(["$SYS"]),
+        ) {
             let name = format!("{MQTT_ACL_PREFIX}{level}/#");
-            for wildcard_acl in
-                allow_acls.clone().filter(|acl| matches!(first_level(acl), "#" | "+"))
+            for wildcard_acl in allow_acls
+                .clone()
+                .filter(|acl| matches!(first_level(acl), "#" | "+"))
             {
                 let has_common_principal = |acl: &Acl| {
                     acl.principal == wildcard_acl.principal

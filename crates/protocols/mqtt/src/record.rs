@@ -32,22 +32,38 @@ const ESCAPE: &str = "mqtt.user.";
 pub(crate) fn size_of(message: &Message) -> usize {
     const BROKER_HEADER_BYTES: usize = 192;
     let properties = message.properties.as_ref().map_or(0, |properties| {
-        let texts = properties.content_type.iter().chain(&properties.reply_to).map(String::len);
-        let user =
-            properties.user.iter().map(|(name, value)| ESCAPE.len() + name.len() + value.len() + 8);
-        texts.chain(user).chain(properties.correlation.iter().map(Bytes::len)).sum()
+        let texts = properties
+            .content_type
+            .iter()
+            .chain(&properties.reply_to)
+            .map(String::len);
+        let user = properties
+            .user
+            .iter()
+            .map(|(name, value)| ESCAPE.len() + name.len() + value.len() + 8);
+        texts
+            .chain(user)
+            .chain(properties.correlation.iter().map(Bytes::len))
+            .sum()
     });
     BROKER_HEADER_BYTES + message.name.len() + message.payload.len() + properties
 }
 
 /// The record key for an MQTT topic name: the name without the prefix of its mapping.
 pub(crate) fn key_of<'a>(mapping: &MqttMappingRule, mqtt_topic: &'a str) -> &'a [u8] {
-    mqtt_topic.strip_prefix(&*mapping.prefix).unwrap_or(mqtt_topic).as_bytes()
+    mqtt_topic
+        .strip_prefix(&*mapping.prefix)
+        .unwrap_or(mqtt_topic)
+        .as_bytes()
 }
 
 /// The header name for a user property.
 fn escape_if_reserved(name: &str) -> Cow<'_, str> {
-    if is_reserved_header(name) { format!("{ESCAPE}{name}").into() } else { name.into() }
+    if is_reserved_header(name) {
+        format!("{ESCAPE}{name}").into()
+    } else {
+        name.into()
+    }
 }
 
 /// Adds a message to a batch as a record. `extra_headers` has further headers, which come first.
@@ -69,13 +85,23 @@ pub(crate) fn push(
         (QOS, (message.qos != 1).then(|| digit(message.qos))),
         (RETAIN, message.is_retained.then(|| digit(1))),
         (EXPIRES, expires.as_ref().map(String::as_bytes)),
-        (UTF8, properties.is_text.map(|is_text| digit(is_text.into()))),
-        (CONTENT_TYPE, properties.content_type.as_ref().map(String::as_bytes)),
+        (
+            UTF8,
+            properties.is_text.map(|is_text| digit(is_text.into())),
+        ),
+        (
+            CONTENT_TYPE,
+            properties.content_type.as_ref().map(String::as_bytes),
+        ),
         (CORRELATION_ID, properties.correlation.as_deref()),
         (REPLY_TO, properties.reply_to.as_ref().map(String::as_bytes)),
     ];
 
-    let names: Vec<_> = properties.user.iter().map(|(name, _)| escape_if_reserved(name)).collect();
+    let names: Vec<_> = properties
+        .user
+        .iter()
+        .map(|(name, _)| escape_if_reserved(name))
+        .collect();
     let user_headers = names
         .iter()
         .zip(&properties.user)
@@ -92,9 +118,11 @@ pub(crate) fn push(
 
 /// Whether the first record of a batch from [`push`] has this as its first header.
 pub(crate) fn has_first_header(batch: &[u8], header: &str) -> bool {
-    let first = Batch::parse(batch)
-        .ok()
-        .and_then(|batch| gateway::stored::parse_record(batch.record_section()).headers.next());
+    let first = Batch::parse(batch).ok().and_then(|batch| {
+        gateway::stored::parse_record(batch.record_section())
+            .headers
+            .next()
+    });
     first.is_some_and(|(name, _)| name == header.as_bytes())
 }
 
@@ -114,7 +142,13 @@ pub(crate) fn mqtt_topic_of<'a>(mapping: &'a MqttMappingRule, record: &Record<'a
         .filter(|mqtt_topic| {
             names::is_valid_topic(mqtt_topic) && !special::is_system_topic(mqtt_topic)
         })
-        .unwrap_or_else(|| mapping.prefix.strip_suffix('/').unwrap_or(&mapping.topic).into())
+        .unwrap_or_else(|| {
+            mapping
+                .prefix
+                .strip_suffix('/')
+                .unwrap_or(&mapping.topic)
+                .into()
+        })
 }
 
 fn is_set(value: &[u8]) -> bool {
@@ -135,11 +169,20 @@ pub(crate) fn has_qos_0(record: &Record<'_>) -> bool {
 /// Converts a record to a message for the MQTT topic `mqtt_topic`. `bytes` is the buffer that holds the record. Headers that MQTT cannot carry are left out.
 pub(crate) fn message_of(mqtt_topic: &str, record: &Record<'_>, bytes: &Bytes) -> Message {
     fn text(bytes: &[u8]) -> Option<&str> {
-        str::from_utf8(bytes).ok().filter(|text| names::is_valid_mqtt_string(text))
+        str::from_utf8(bytes)
+            .ok()
+            .filter(|text| names::is_valid_mqtt_string(text))
     }
-    let payload = record.value.map(|value| bytes.slice_ref(value)).unwrap_or_default();
-    let mut message =
-        Message { name: mqtt_topic.to_owned(), payload, qos: 1, ..Message::default() };
+    let payload = record
+        .value
+        .map(|value| bytes.slice_ref(value))
+        .unwrap_or_default();
+    let mut message = Message {
+        name: mqtt_topic.to_owned(),
+        payload,
+        qos: 1,
+        ..Message::default()
+    };
     let mut properties = Properties::default();
     for (header, value) in protocol_neutral_headers(record) {
         let (Ok(header), value) = (str::from_utf8(header), value.unwrap_or_default()) else {
@@ -147,7 +190,13 @@ pub(crate) fn message_of(mqtt_topic: &str, record: &Record<'_>, bytes: &Bytes) -
         };
         match header {
             CLIENT => message.publisher = bytes.slice_ref(value),
-            QOS => message.qos = if let [digit @ b'0'..=b'2'] = value { digit - b'0' } else { 1 },
+            QOS => {
+                message.qos = if let [digit @ b'0'..=b'2'] = value {
+                    digit - b'0'
+                } else {
+                    1
+                }
+            }
             RETAIN => message.is_retained |= is_set(value),
             EXPIRES => message.expires_ms = text(value).and_then(|text| text.parse().ok()),
             UTF8 => properties.is_text = Some(is_set(value)),
@@ -156,13 +205,16 @@ pub(crate) fn message_of(mqtt_topic: &str, record: &Record<'_>, bytes: &Bytes) -
                 properties.correlation = Some(bytes.slice_ref(value));
             }
             REPLY_TO => {
-                properties.reply_to =
-                    text(value).filter(|topic| names::is_valid_topic(topic)).map(str::to_owned);
+                properties.reply_to = text(value)
+                    .filter(|topic| names::is_valid_topic(topic))
+                    .map(str::to_owned);
             }
             _ => {
                 let header = text(header.strip_prefix(ESCAPE).unwrap_or(header).as_bytes());
                 properties.user.extend(
-                    header.zip(text(value)).map(|(key, value)| (key.to_owned(), value.to_owned())),
+                    header
+                        .zip(text(value))
+                        .map(|(key, value)| (key.to_owned(), value.to_owned())),
                 );
             }
         }
@@ -179,12 +231,24 @@ mod tests {
     use super::*;
 
     fn rule(prefix: &str) -> MqttMappingRule {
-        MqttMappingRule { prefix: prefix.into(), topic: "topic".into() }
+        MqttMappingRule {
+            prefix: prefix.into(),
+            topic: "topic".into(),
+        }
     }
 
     #[test]
     fn a_user_property_cannot_pose_as_a_header_of_the_broker() {
-        let user = [RETAIN, QOS, CLIENT, "mqtt.user.a", "walser-deliver-at", REPLY_TO, "a", "a"];
+        let user = [
+            RETAIN,
+            QOS,
+            CLIENT,
+            "mqtt.user.a",
+            "walser-deliver-at",
+            REPLY_TO,
+            "a",
+            "a",
+        ];
         let user = user.map(|name| (name.to_owned(), "1".to_owned())).into();
         let properties = Properties {
             user,
@@ -203,13 +267,23 @@ mod tests {
         };
 
         let mut batch = BatchBuilder::new(Codec::None);
-        push(&mut batch, Timestamp(1), key_of(&rule("a/"), &sent.name), &sent, "me", &[]);
+        push(
+            &mut batch,
+            Timestamp(1),
+            key_of(&rule("a/"), &sent.name),
+            &sent,
+            "me",
+            &[],
+        );
         let bytes = batch.build().unwrap();
         assert!(bytes.len() <= size_of(&sent) + 64);
 
         let record = gateway::stored::parse_record(Batch::parse(&bytes).unwrap().record_section());
         assert!(!is_retained(&record));
-        assert_eq!(message_of(&mqtt_topic_of(&rule("a/"), &record), &record, &bytes), sent);
+        assert_eq!(
+            message_of(&mqtt_topic_of(&rule("a/"), &record), &record, &bytes),
+            sent
+        );
     }
 
     #[test]
@@ -226,7 +300,13 @@ mod tests {
             ("", Some(b"$SYS/broker/uptime"), "topic"),
         ] {
             assert_eq!(
-                mqtt_topic_of(&rule(prefix), &Record { key, ..Record::default() }),
+                mqtt_topic_of(
+                    &rule(prefix),
+                    &Record {
+                        key,
+                        ..Record::default()
+                    }
+                ),
                 expected
             );
         }

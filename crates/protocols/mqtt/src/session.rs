@@ -120,7 +120,9 @@ pub(crate) struct PreSubscriptionRecords {
 
 /// The index of a subscription key in subscriptions that are sorted by subscription key.
 fn index_of(subscriptions: &[KeyedSubscription], subscription_key: u64) -> Option<usize> {
-    subscriptions.binary_search_by_key(&subscription_key, |entry| entry.subscription_key).ok()
+    subscriptions
+        .binary_search_by_key(&subscription_key, |entry| entry.subscription_key)
+        .ok()
 }
 
 /// The subscription with this key. `subscriptions` is sorted by subscription key.
@@ -211,11 +213,14 @@ pub(crate) struct RetainedPage {
 
 impl CatchUp {
     pub(crate) fn backlog_of(&self, partition: PartitionId) -> Option<&PartitionBacklog> {
-        self.backlog.iter().find(|backlog| backlog.indexed.partition == partition)
+        self.backlog
+            .iter()
+            .find(|backlog| backlog.indexed.partition == partition)
     }
 
     pub(crate) fn forget_backlog(&mut self, partition: PartitionId) {
-        self.backlog.retain(|backlog| backlog.indexed.partition != partition);
+        self.backlog
+            .retain(|backlog| backlog.indexed.partition != partition);
     }
 }
 
@@ -231,7 +236,9 @@ pub(crate) struct EpochCheck {
 impl CurrentChunk {
     /// The next message to send, with its offset.
     pub(crate) fn next_message(&self) -> Option<&(i64, Arc<Message>)> {
-        self.chunk.messages.get(self.hits.last()?.message_index as usize)
+        self.chunk
+            .messages
+            .get(self.hits.last()?.message_index as usize)
     }
 
     /// The partition and the offset of the next message to send.
@@ -248,14 +255,18 @@ impl Session {
         mqtt_topic: &str,
         bytes: usize,
     ) -> Result<bool> {
-        self.shard_client().reserve_retained_space(mqtt_topic, bytes).await
+        self.shard_client()
+            .reserve_retained_space(mqtt_topic, bytes)
+            .await
     }
 }
 
 impl MqttAgent {
     /// Deducts `bytes` for a retained message from this node's allowance. Returns false if the shard has to reserve them instead.
     pub(crate) fn use_retained_allowance(&self, mqtt_topic: &str, bytes: usize) -> bool {
-        self.fanout.shard_client.use_retained_allowance(mqtt_topic, bytes)
+        self.fanout
+            .shard_client
+            .use_retained_allowance(mqtt_topic, bytes)
     }
     /// Claims the session of this agent's client id, and takes it over from another connection if necessary. If an earlier session is resumed, this also returns its progress.
     pub async fn attach(
@@ -265,8 +276,13 @@ impl MqttAgent {
         let fanout = self.fanout.clone();
         let gateway = self.gateway().clone();
         let shard_client = &fanout.shard_client;
-        let AttachRequest { protocol_level, is_clean, expiry_seconds, will, in_flight_max: window } =
-            request;
+        let AttachRequest {
+            protocol_level,
+            is_clean,
+            expiry_seconds,
+            will,
+            in_flight_max: window,
+        } = request;
 
         let will = self.check_will(will).await?;
         if expiry_seconds > 0 && !self.has_any_mqtt_permission() {
@@ -279,13 +295,21 @@ impl MqttAgent {
 
         let node = gateway.node_id();
         let token = gateway.env().random.next_u64();
-        let epoch = gateway.image().broker(node).ok_or_else(incomplete_response)?.epoch;
+        let epoch = gateway
+            .image()
+            .broker(node)
+            .ok_or_else(incomplete_response)?
+            .epoch;
         let peer = Peer {
             principal: self.caller().principal().into(),
             address: self.caller().address(),
             level: protocol_level,
         };
-        let holder = SessionHolder { node: node.0, epoch, token };
+        let holder = SessionHolder {
+            node: node.0,
+            epoch,
+            token,
+        };
         let has_authentication = !gateway.guard().is_auth_disabled();
         let mut claim = Claim {
             holder,
@@ -298,12 +322,22 @@ impl MqttAgent {
         };
 
         // From here on, a failure releases the session: a claim may count although its reply was lost.
-        let mut session =
-            Session::new(self, token, window, Release { keeps_will: false, expiry_seconds });
+        let mut session = Session::new(
+            self,
+            token,
+            window,
+            Release {
+                keeps_will: false,
+                expiry_seconds,
+            },
+        );
         for _ in 0..CLAIMS_MAX {
             let client = session.agent.client_id();
             match shard_client
-                .call(client, Request::Claim(client.clone(), Box::new(claim.clone())))
+                .call(
+                    client,
+                    Request::Claim(client.clone(), Box::new(claim.clone())),
+                )
                 .await?
             {
                 Reply::Claimed(None) => return Ok((session, None)),
@@ -345,7 +379,9 @@ impl MqttAgent {
     /// Checks that the client may publish its will, and charges it to the quota. Returns `None` for a will that is dropped
     /// silently.
     async fn check_will(&self, will: Option<Box<Will>>) -> Result<Option<Box<Will>>> {
-        let Some(Will { message, .. }) = will.as_deref() else { return Ok(None) };
+        let Some(Will { message, .. }) = will.as_deref() else {
+            return Ok(None);
+        };
         let config = self.gateway().config();
         match self.authorize_publish(&config.mqtt, &message.name) {
             Err(error)
@@ -360,14 +396,17 @@ impl MqttAgent {
         if delay_seconds > 0 {
             self.fanout.shard_client.check_delay(&config, mqtt_topic)?;
         }
-        self.charge_quota_and_wait(QuotaKind::Produce, crate::record::size_of(message)).await;
+        self.charge_quota_and_wait(QuotaKind::Produce, crate::record::size_of(message))
+            .await;
         Ok(will)
     }
 
     /// Writes a refused CONNECT to the audit log, and returns its error.
     fn deny_connect(&self, reason: &str) -> gateway::Error {
         let resource = format!("MQTT client {}", self.client_id());
-        self.gateway().guard().audit_denial(self.caller(), "connect", &resource, reason);
+        self.gateway()
+            .guard()
+            .audit_denial(self.caller(), "connect", &resource, reason);
         Kind::Denied.error(reason)
     }
 }
@@ -421,9 +460,16 @@ impl Session {
 
     /// Leaves its shared subscriptions on this node, so that the other members get their messages.
     pub fn leave_shared_subscriptions(&self) {
-        for KeyedSubscription { subscription_key, subscription } in &self.subscriptions {
+        for KeyedSubscription {
+            subscription_key,
+            subscription,
+        } in &self.subscriptions
+        {
             if let Some(membership) = &subscription.membership {
-                self.agent.fanout.shares.leave(&membership.share, *subscription_key);
+                self.agent
+                    .fanout
+                    .shares
+                    .leave(&membership.share, *subscription_key);
             }
         }
         // Dropping a lease returns its message.
@@ -455,7 +501,9 @@ impl Session {
         let flow = self.write_flow.clone();
         let save = self.snapshot(Some(progress));
         async move {
-            agent.charge_quota_and_wait(QuotaKind::Produce, size_of(&save)).await;
+            agent
+                .charge_quota_and_wait(QuotaKind::Produce, size_of(&save))
+                .await;
             let request = Request::Save(agent.client_id().clone(), save);
             let reply = agent
                 .fanout
@@ -466,8 +514,10 @@ impl Session {
                 !matches!(reply, Reply::Full),
                 "The user has its share of the subscriptions.",
             )?;
-            Kind::NotHeld
-                .ensure(matches!(reply, Reply::Done), "The connection has lost its session.")
+            Kind::NotHeld.ensure(
+                matches!(reply, Reply::Done),
+                "The connection has lost its session.",
+            )
         }
     }
 
@@ -516,7 +566,8 @@ impl Session {
 
     /// Whether a subscription that is not shared can match names with this prefix.
     pub(crate) fn can_match_prefix(&self, prefix: &str) -> bool {
-        self.filters().any(|(_, filter)| names::overlaps_prefix(filter, prefix))
+        self.filters()
+            .any(|(_, filter)| names::overlaps_prefix(filter, prefix))
     }
 
     pub(crate) fn subscription(&self, subscription_key: u64) -> Option<&Subscription> {
@@ -533,11 +584,24 @@ impl Session {
             self.forget_reached_starts(&progress.cursors);
         }
 
-        let progress = if self.release.expiry_seconds > 0 { progress } else { None };
-        let subscriptions = std::mem::take(&mut self.has_unsaved_subscriptions)
-            .then(|| self.subscriptions.iter().map(|entry| self.to_stored(entry)).collect());
+        let progress = if self.release.expiry_seconds > 0 {
+            progress
+        } else {
+            None
+        };
+        let subscriptions = std::mem::take(&mut self.has_unsaved_subscriptions).then(|| {
+            self.subscriptions
+                .iter()
+                .map(|entry| self.to_stored(entry))
+                .collect()
+        });
         self.save_count += 1;
-        Box::new(Save { token: self.token, number: self.save_count, subscriptions, progress })
+        Box::new(Save {
+            token: self.token,
+            number: self.save_count,
+            subscriptions,
+            progress,
+        })
     }
 
     /// A subscription as it is stored for the next connection.
@@ -545,7 +609,10 @@ impl Session {
     /// An open transaction can delay records that are older than the subscription, so that they arrive after it began. The stored start offsets (`since`) are moved past those records, so that the next connection does not deliver them.
     fn to_stored(
         &self,
-        KeyedSubscription { subscription_key, subscription }: &KeyedSubscription,
+        KeyedSubscription {
+            subscription_key,
+            subscription,
+        }: &KeyedSubscription,
     ) -> Subscription {
         let mut stored = subscription.clone();
         for held_back in self
@@ -553,7 +620,9 @@ impl Session {
             .iter()
             .filter(|held_back| held_back.subscription_key == *subscription_key)
         {
-            stored.since.retain(|(partition, _)| *partition != held_back.partition);
+            stored
+                .since
+                .retain(|(partition, _)| *partition != held_back.partition);
             stored.since.push((held_back.partition, held_back.end));
             stored.since.sort_unstable();
         }
@@ -565,19 +634,32 @@ impl Session {
     /// Some retained messages may be in records from before a subscription that an open transaction still delays. The next connection skips those records. So such a subscription gets all its retained messages again.
     fn pending_retained(&self) -> Vec<PendingRetained> {
         let mut pending_by_key = BTreeMap::new();
-        for RetainedCursor { subscription_key, pending, .. } in
-            self.catch_up.iter().flat_map(|catch_up| &catch_up.pending_retained)
+        for RetainedCursor {
+            subscription_key,
+            pending,
+            ..
+        } in self
+            .catch_up
+            .iter()
+            .flat_map(|catch_up| &catch_up.pending_retained)
         {
-            pending_by_key.entry(*subscription_key).or_insert_with(|| pending.clone());
+            pending_by_key
+                .entry(*subscription_key)
+                .or_insert_with(|| pending.clone());
         }
-        for held_back in
-            self.pre_subscription_records.iter().filter(|held_back| held_back.sends_retained)
+        for held_back in self
+            .pre_subscription_records
+            .iter()
+            .filter(|held_back| held_back.sends_retained)
         {
             if let Some(subscription) = self.subscription(held_back.subscription_key) {
                 let filter = subscription.filter.clone();
                 pending_by_key.insert(
                     held_back.subscription_key,
-                    PendingRetained { filter, after: String::new() },
+                    PendingRetained {
+                        filter,
+                        after: String::new(),
+                    },
                 );
             }
         }
@@ -587,7 +669,10 @@ impl Session {
     /// Completes the connection's progress with the session's next offset in each partition, their leader epochs, and the retained messages that are not sent yet.
     fn add_cursors(&mut self, mut progress: Progress) -> Progress {
         let leader_epochs = self.leader_epochs();
-        let mut cursors = self.agent.fanout.positions(|prefix| self.can_match_prefix(prefix));
+        let mut cursors = self
+            .agent
+            .fanout
+            .positions(|prefix| self.can_match_prefix(prefix));
 
         self.apply_truncations();
         for sent in &mut progress.sent {
@@ -598,7 +683,9 @@ impl Session {
         cursors.extend(self.current_chunk.as_ref().and_then(CurrentChunk::cursor));
         // Forget the records from before a subscription that the cursor has passed.
         self.pre_subscription_records.retain(|held_back| {
-            cursors.get(&held_back.partition).is_none_or(|cursor| *cursor < held_back.end)
+            cursors
+                .get(&held_back.partition)
+                .is_none_or(|cursor| *cursor < held_back.end)
         });
         let pending_retained = self.pending_retained();
         Progress {
@@ -624,7 +711,13 @@ impl Session {
 }
 
 /// Estimates the bytes of a session's save request, for the produce quota. Its QoS 2 batches are left out, because they are charged when they are appended.
-fn size_of(Save { subscriptions, progress, .. }: &Save) -> usize {
+fn size_of(
+    Save {
+        subscriptions,
+        progress,
+        ..
+    }: &Save,
+) -> usize {
     let filters = subscriptions
         .iter()
         .flatten()

@@ -16,8 +16,10 @@ pub(crate) fn is_system_topic(mqtt_topic: &str) -> bool {
 /// The MQTT topic that a client needs write permission for, to publish to `text`. Fails if no client may.
 pub(crate) fn published_name(text: &str) -> Result<&str> {
     let (_, mqtt_topic) = split_delay(text)?;
-    Kind::Denied
-        .ensure(!is_system_topic(mqtt_topic), "Only the broker publishes below $SYS/broker.")?;
+    Kind::Denied.ensure(
+        !is_system_topic(mqtt_topic),
+        "Only the broker publishes below $SYS/broker.",
+    )?;
     Ok(mqtt_topic)
 }
 
@@ -57,7 +59,10 @@ mod tests {
 
     #[test]
     fn only_the_figures_below_sys_belong_to_the_broker() {
-        assert_eq!(["$SYS/broker/uptime", "$SYS/app/state"].map(is_system_topic), [true, false]);
+        assert_eq!(
+            ["$SYS/broker/uptime", "$SYS/app/state"].map(is_system_topic),
+            [true, false]
+        );
     }
 
     #[test]

@@ -76,7 +76,10 @@ impl NatsAgent {
         self.require_cluster_permission(Action::Alter)?;
         let image = self.gateway().image();
         let internal_client = self.router.internal_client();
-        image.services().check(pattern, &mode).map_err(|error| Kind::Invalid.error(error))?;
+        image
+            .services()
+            .check(pattern, &mode)
+            .map_err(|error| Kind::Invalid.error(error))?;
 
         match &mode {
             Mode::Keyed(_) => {
@@ -122,11 +125,17 @@ impl NatsAgent {
         let router = &self.router;
         let mut is_found = image.services().get(pattern).is_some();
         if is_found {
-            self.audit("DeleteService", pattern, router.store_declaration(pattern, None).await)?;
+            self.audit(
+                "DeleteService",
+                pattern,
+                router.store_declaration(pattern, None).await,
+            )?;
         }
 
         let shards_to_purge = if purges {
-            image.topic(ACTORS_TOPIC).map_or(0, |topic| topic.partitions.len())
+            image
+                .topic(ACTORS_TOPIC)
+                .map_or(0, |topic| topic.partitions.len())
         } else {
             0
         };
@@ -170,7 +179,9 @@ impl NatsAgent {
 
         let mut totals = BTreeMap::<Arc<str>, (ServiceStats, [f64; 2])>::new();
         for response in router.call_all_nodes(NodeRequest::ServiceStats).await {
-            let NodeResponse::ServiceStats(node_stats) = response else { continue };
+            let NodeResponse::ServiceStats(node_stats) = response else {
+                continue;
+            };
             for (pattern, stats, [calls, errors]) in node_stats {
                 let (total, [calls_per_second, errors_per_second]) =
                     totals.entry(pattern).or_default();
@@ -184,7 +195,10 @@ impl NatsAgent {
         let queue_members = {
             let table = router.table.read();
             let remote_interests = table.remote_nodes.iter().flat_map(|(node, remote_node)| {
-                remote_node.interests.values().map(|interest| (*node, interest))
+                remote_node
+                    .interests
+                    .values()
+                    .map(|interest| (*node, interest))
             });
             let interests = table
                 .local_interests
@@ -202,7 +216,12 @@ impl NatsAgent {
 
         let describe = |(pattern, mode): (&Arc<str>, &Mode)| {
             let (
-                ServiceStats { live, waiting, calls, errors },
+                ServiceStats {
+                    live,
+                    waiting,
+                    calls,
+                    errors,
+                },
                 [calls_per_second, errors_per_second],
             ) = totals.get(pattern).copied().unwrap_or_default();
             let workers_of_service = queue_members
@@ -238,8 +257,10 @@ impl NatsAgent {
 
         let count = count.min(LISTED_MAX);
         let mut busiest = Vec::new();
-        for response in
-            self.router.call_all_nodes(NodeRequest::LiveActors(pattern.to_owned(), count)).await
+        for response in self
+            .router
+            .call_all_nodes(NodeRequest::LiveActors(pattern.to_owned(), count))
+            .await
         {
             busiest.extend(if let NodeResponse::LiveActors(node_actors) = response {
                 node_actors
@@ -278,13 +299,19 @@ impl NatsAgent {
                 _ => Err(Kind::Invalid.error("The broker does not know this request.")),
             };
 
-            let headers = outcome.err().map_or_else(Vec::new, |error| match error.kind {
-                Kind::Denied => headers::error_block(403, &error.message),
-                Kind::Unavailable => headers::error_block(503, &error.message),
-                _ => headers::error_block(400, &error.message),
-            });
+            let headers = outcome
+                .err()
+                .map_or_else(Vec::new, |error| match error.kind {
+                    Kind::Denied => headers::error_block(403, &error.message),
+                    Kind::Unavailable => headers::error_block(503, &error.message),
+                    _ => headers::error_block(400, &error.message),
+                });
             agent.router.send_broker_reply(
-                Message { subject: &request.reply, headers: &headers, ..Message::default() },
+                Message {
+                    subject: &request.reply,
+                    headers: &headers,
+                    ..Message::default()
+                },
                 &mut DeliveryBatch::default(),
             );
         })
@@ -307,6 +334,9 @@ impl SubjectRouter {
 
     /// Waits until all live nodes have the metadata that this one has.
     pub(crate) async fn wait_for_metadata_propagation(self: &Arc<SubjectRouter>) {
-        self.call_all_nodes(NodeRequest::AwaitMetadataVersion(self.node().image().version())).await;
+        self.call_all_nodes(NodeRequest::AwaitMetadataVersion(
+            self.node().image().version(),
+        ))
+        .await;
     }
 }

@@ -25,6 +25,9 @@ impl NatsAgent {
     /// Wraps an agent. [`crate::attach`] must have been called for its gateway.
     #[must_use]
     pub fn new(agent: Agent) -> NatsAgent {
-        NatsAgent { router: agent.gateway().extension(), agent }
+        NatsAgent {
+            router: agent.gateway().extension(),
+            agent,
+        }
     }
 }

@@ -27,7 +27,10 @@ use crate::limits::{
 use crate::metrics::{DELIVERED, SLOW_CONSUMERS};
 
 /// Operations are carried out straight from the input buffer, so they need no further memory.
-const NO_DECODED_MEMORY: DecodedMemory = DecodedMemory { requests: 0, partial: 0 };
+const NO_DECODED_MEMORY: DecodedMemory = DecodedMemory {
+    requests: 0,
+    partial: 0,
+};
 
 /// The state of one connection's task.
 pub(crate) struct ClientConnection {
@@ -118,7 +121,9 @@ impl ClientConnection {
     async fn close(self, reason: CloseReason) {
         let ClientConnection {
             mut stream,
-            session: Session { client, send_queue, .. },
+            session: Session {
+                client, send_queue, ..
+            },
             mut write_buffer,
             ..
         } = self;
@@ -152,7 +157,9 @@ impl ClientConnection {
     fn poll(&mut self, context: &mut Context<'_>) -> Result<(), CloseReason> {
         if self.revocation.poll(context).is_ready() {
             // A client whose credentials were revoked must not get the messages that are still queued.
-            self.session.send_queue.write(|output| *output = OutputBuffer::default());
+            self.session
+                .send_queue
+                .write(|output| *output = OutputBuffer::default());
             return Err(CloseReason::Error("User Authentication Expired"));
         }
         self.read_operations(context)?;
@@ -193,7 +200,9 @@ impl ClientConnection {
             self.session.end_batch();
 
             // The other step is `Yield`: the client has published so much that its subscribers should run first.
-            let ReadStep::Operation { len_max } = next? else { break };
+            let ReadStep::Operation { len_max } = next? else {
+                break;
+            };
             // The next iteration polls the new pause.
             if self.session.pause.is_some() {
                 continue;
@@ -228,8 +237,9 @@ impl ClientConnection {
     fn poll_timers(&mut self, context: &mut Context<'_>) -> Result<(), CloseReason> {
         let is_reading_paused = self.session.pause.is_some() || self.input.waits_for_memory();
         while self.ping_timer.poll(context).is_ready() {
-            self.ping_timer
-                .set(Deadline::after(self.listener_info.gateway.config().nats.ping_interval));
+            self.ping_timer.set(Deadline::after(
+                self.listener_info.gateway.config().nats.ping_interval,
+            ));
 
             // The client cannot be blamed while the broker does not read or write.
             if is_reading_paused || self.throttle.is_some() {
@@ -262,7 +272,11 @@ impl ClientConnection {
             (unsent_before == 0 && self.stall_timer.is_none()) || self.flush_write_buffer(context);
         self.poll_throttle(context);
         let may_dequeue = is_sent && self.throttle.is_none();
-        let access = if may_dequeue { QueueAccess::Dequeue } else { QueueAccess::Peek };
+        let access = if may_dequeue {
+            QueueAccess::Dequeue
+        } else {
+            QueueAccess::Peek
+        };
         let queue_status = self.poll_send_queue(context, access);
 
         if queue_status.dequeued_messages > 0 {
@@ -289,12 +303,17 @@ impl ClientConnection {
         {
             return Err(CloseReason::SlowConsumer);
         }
-        if queue_status.must_close { Err(CloseReason::Closed) } else { Ok(()) }
+        if queue_status.must_close {
+            Err(CloseReason::Closed)
+        } else {
+            Ok(())
+        }
     }
 
     /// Ends the pause for the quota once its time is over.
     fn poll_throttle(&mut self, context: &mut Context<'_>) {
-        self.throttle.take_if(|throttle| throttle.poll(context).is_ready());
+        self.throttle
+            .take_if(|throttle| throttle.poll(context).is_ready());
     }
 
     /// Registers the task to be woken by the send queue, which publishers fill. With `Dequeue`, it also moves the queue's bytes to the write buffer.
@@ -358,7 +377,13 @@ impl ClientConnection {
 
     /// Queues a new `INFO` if the cluster's addresses have changed. The client must support that, and must have got its first `PONG`.
     fn send_info_if_changed(&self) {
-        let Session { client, send_queue, options, has_ponged, .. } = &self.session;
+        let Session {
+            client,
+            send_queue,
+            options,
+            has_ponged,
+            ..
+        } = &self.session;
         if !*has_ponged || !options.supports_async_info {
             return;
         }
@@ -367,7 +392,8 @@ impl ClientConnection {
         if has_changed {
             let address = client.agent().caller().address();
             let info =
-                self.listener_info.info_line(address, options.payload_max, Admission::Admitted);
+                self.listener_info
+                    .info_line(address, options.payload_max, Admission::Admitted);
             self.session.write_line(&info);
         }
     }

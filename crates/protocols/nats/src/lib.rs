@@ -29,8 +29,13 @@ pub use self::session::connectionless::Reply;
 /// Starts what every node runs for NATS subjects and actors, and registers their admin requests and metrics. Any node may lead a partition of actors, so this does not depend on a listener.
 pub fn attach(gateway: &Gateway) {
     let internal_client = gateway.internal_client();
-    let router = Arc::new(SubjectRouter::new(internal_client.clone(), gateway.budget().clone()));
-    internal_client.router.receive_signals(SIGNAL, &router, SubjectRouter::signal_reader);
+    let router = Arc::new(SubjectRouter::new(
+        internal_client.clone(),
+        gateway.budget().clone(),
+    ));
+    internal_client
+        .router
+        .receive_signals(SIGNAL, &router, SubjectRouter::signal_reader);
     internal_client.run_coordinator(&router.actor_shards.coordinator);
     internal_client.spawn(router.clone().run_maintenance());
     internal_client.spawn(router.clone().serve_actors());

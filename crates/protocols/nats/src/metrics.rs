@@ -48,7 +48,12 @@ impl DropReason {
     pub(crate) fn record(self) {
         // The authorizer records its own denials.
         if self != DropReason::Denied {
-            drops::record("nats", DropReason::ALL[self as usize].1, 1, DropDetails::default());
+            drops::record(
+                "nats",
+                DropReason::ALL[self as usize].1,
+                1,
+                DropDetails::default(),
+            );
         }
         DROPPED[self as usize].fetch_add(1, Relaxed);
     }
@@ -85,7 +90,9 @@ fn actor_totals(scrape: &Scrape) -> (ServiceStats, usize) {
     let mut stats = ServiceStats::default();
     let mut stored_bytes = 0;
     scrape.for_each_machine(|HostedActors { shard, .. }| {
-        stats = shard.stats().fold(stats, |sum, (_, service_stats)| sum + service_stats);
+        stats = shard
+            .stats()
+            .fold(stats, |sum, (_, service_stats)| sum + service_stats);
         stored_bytes += shard.stored_bytes();
     });
     (stats, stored_bytes)

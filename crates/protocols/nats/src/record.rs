@@ -32,19 +32,34 @@ pub(crate) fn append_message(batch: &mut BatchBuilder, now: Timestamp, message: 
         name => Some((Cow::from(name), value)),
     });
     let converted = Vec::from_iter(converted);
-    let record_headers =
-        Vec::from_iter(converted.iter().map(|(name, value)| (&**name, Some(*value))));
-    batch.push(now, Some(message.subject.as_bytes()), Some(message.payload), &record_headers);
+    let record_headers = Vec::from_iter(
+        converted
+            .iter()
+            .map(|(name, value)| (&**name, Some(*value))),
+    );
+    batch.push(
+        now,
+        Some(message.subject.as_bytes()),
+        Some(message.payload),
+        &record_headers,
+    );
 }
 
 /// The NATS subject of a Kafka record: its key, if `pattern` matches that. Otherwise it is the pattern, with the key for the first wildcard and `_` for all others. If that is invalid too, all wildcards become `_`.
 pub(crate) fn subject_of<'a>(pattern: &str, record: &Record<'a>) -> Cow<'a, str> {
-    let key = record.key.and_then(|key| str::from_utf8(key).ok()).unwrap_or_default();
+    let key = record
+        .key
+        .and_then(|key| str::from_utf8(key).ok())
+        .unwrap_or_default();
     let matches_pattern =
         |subject: &str| subjects::is_valid_subject(subject) && subjects::covers(pattern, subject);
     let fill_wildcards = |mut first: Option<&'a str>| {
         let tokens = pattern.split('.').map(|token| {
-            if matches!(token, "*" | ">") { first.take().unwrap_or("_") } else { token }
+            if matches!(token, "*" | ">") {
+                first.take().unwrap_or("_")
+            } else {
+                token
+            }
         });
         Vec::from_iter(tokens).join(".")
     };
@@ -77,7 +92,9 @@ pub(crate) fn headers_of(record: &Record<'_>, id: &str, partition: i32, offset: 
         bytes_left = bytes_left.checked_sub(name.len() + value.len())?;
         (!headers::is_reserved(nats_name.as_bytes())).then_some((nats_name, value))
     });
-    carried.fold(block, |block, (name, value)| block.with(name, value)).finish()
+    carried
+        .fold(block, |block, (name, value)| block.with(name, value))
+        .finish()
 }
 
 #[cfg(test)]
@@ -99,7 +116,16 @@ mod tests {
             ("a.*", None, "a._"),
             ("a", Some(b"b"), "a"),
         ] {
-            assert_eq!(subject_of(pattern, &Record { key, ..Record::default() }), expected);
+            assert_eq!(
+                subject_of(
+                    pattern,
+                    &Record {
+                        key,
+                        ..Record::default()
+                    }
+                ),
+                expected
+            );
         }
     }
 
@@ -111,13 +137,19 @@ mod tests {
         append_message(
             &mut batch,
             Timestamp(1),
-            &Message { headers: headers.as_bytes(), ..Message::default() },
+            &Message {
+                headers: headers.as_bytes(),
+                ..Message::default()
+            },
         );
 
         let bytes = batch.build().unwrap();
         let record = parse_record(Batch::parse(&bytes).unwrap().record_section());
         let expected =
             format!("NATS/1.0\r\nWalser-Partition: 1\r\nWalser-Offset: 7\r\nWalser-Id: i\r\n{own}");
-        assert_eq!(String::from_utf8(headers_of(&record, "i", 1, 7)).unwrap(), expected);
+        assert_eq!(
+            String::from_utf8(headers_of(&record, "i", 1, 7)).unwrap(),
+            expected
+        );
     }
 }

@@ -117,7 +117,14 @@ impl Client {
         &mut self,
         message: Message<'_>,
     ) -> std::result::Result<Option<Pause>, OperationError> {
-        let Client { agent, state: client, batch, published, append_queue, .. } = self;
+        let Client {
+            agent,
+            state: client,
+            batch,
+            published,
+            append_queue,
+            ..
+        } = self;
         let Message { subject, reply, .. } = message;
         let router = &agent.router;
         published.messages += 1;
@@ -130,11 +137,18 @@ impl Client {
         }
 
         let sanitized_headers = headers::without_reserved(message.headers);
-        let message = Message { headers: &sanitized_headers, ..message };
+        let message = Message {
+            headers: &sanitized_headers,
+            ..message
+        };
         let table = router.table.read();
         let reply_status = |table: &RoutingTable, headers: &[u8], batch: &mut DeliveryBatch| {
             if subjects::is_valid_subject(reply) {
-                let status = Message { subject: reply, headers, ..Message::default() };
+                let status = Message {
+                    subject: reply,
+                    headers,
+                    ..Message::default()
+                };
                 router.deliver_to_connection(table, client.id, status, |_| true, batch);
             }
         };
@@ -168,7 +182,9 @@ impl Client {
 
         match service {
             None if subject.starts_with(BROKER_API_PREFIX) => {
-                return Ok(Some(agent.handle_broker_request(message.to_owned_message())));
+                return Ok(Some(
+                    agent.handle_broker_request(message.to_owned_message()),
+                ));
             }
             None => {
                 let is_received = router.route(&table, message, Audience::All(Some(client)), batch);
@@ -181,7 +197,10 @@ impl Client {
                     .with(headers::SERVICE, &**pattern)
                     .with(headers::PRINCIPAL, &*client.identity.principal);
                 let headers = block.with_matching(message.headers, |_| true).finish();
-                let message = Message { headers: &headers, ..message };
+                let message = Message {
+                    headers: &headers,
+                    ..message
+                };
 
                 let is_received = router.route(&table, message, Audience::Workers, batch);
                 let (calls, errors) = (1, u64::from(!is_received));
@@ -193,7 +212,10 @@ impl Client {
             Some((pattern, Mode::Bound(topic))) => {
                 broker::activity::record_topic_write(topic);
                 let append_queue = append_queue.get_or_insert_with(|| {
-                    Arc::new(AppendQueue::new(agent.clone(), Arc::downgrade(&client.sink)))
+                    Arc::new(AppendQueue::new(
+                        agent.clone(),
+                        Arc::downgrade(&client.sink),
+                    ))
                 });
                 append_queue.push(PendingEvent {
                     pattern: pattern.clone(),
@@ -214,11 +236,18 @@ impl Client {
 
                 // A shard that keeps an actor for this connection has to be told when the connection ends.
                 let has_session_actor = options.per == Per::Session;
-                client.is_tracked_by_shards.fetch_or(has_session_actor, Relaxed);
+                client
+                    .is_tracked_by_shards
+                    .fetch_or(has_session_actor, Relaxed);
                 drop(table);
                 let principal = client.identity.principal.clone();
                 router.route_call(
-                    Call { actor, caller, principal, message: message.to_owned_message() },
+                    Call {
+                        actor,
+                        caller,
+                        principal,
+                        message: message.to_owned_message(),
+                    },
                     batch,
                 );
             }
@@ -251,9 +280,11 @@ impl Client {
             }
             router.may_read(&client.identity, filter, table.services.topic_of(filter))
         };
-        if queue
-            .is_some_and(|group| self.agent.require(Action::Read, Resource::group(group)).is_err())
-        {
+        if queue.is_some_and(|group| {
+            self.agent
+                .require(Action::Read, Resource::group(group))
+                .is_err()
+        }) {
             return Err(OperationError::Denied);
         }
 
@@ -295,7 +326,9 @@ impl Client {
         if router.are_feeds_positioned(&filter) {
             return Ok(None);
         }
-        Ok(Some(async move { router.wait_for_feed_positions(&filter).await }.boxed()))
+        Ok(Some(
+            async move { router.wait_for_feed_positions(&filter).await }.boxed(),
+        ))
     }
 
     /// Ends a subscription once it has had `messages_max` messages, which may be at once.
@@ -330,7 +363,11 @@ impl Client {
 
     /// Ends a batch of publishes, and wakes their subscribers. Returns a pause, a future to await before the next operation, if the subscribers, the log, the node's memory or the quota cannot keep up.
     pub fn end_batch(&mut self) -> Option<Pause> {
-        let DeliveryBatch { is_congested, bytes: delivered, .. } = std::mem::take(&mut self.batch);
+        let DeliveryBatch {
+            is_congested,
+            bytes: delivered,
+            ..
+        } = std::mem::take(&mut self.batch);
         let published = std::mem::take(&mut self.published);
         if published.messages == 0 {
             return None;
@@ -339,17 +376,30 @@ impl Client {
         self.router().remove_exhausted();
 
         let lacks_memory = self.router().budget.has_response_pressure();
-        let quota_pause =
-            self.agent.charge_quota_and_get_pause(QuotaKind::Produce, published.bytes);
-        let delay = if is_congested || lacks_memory { CROWDED_PAUSE } else { Duration::ZERO };
+        let quota_pause = self
+            .agent
+            .charge_quota_and_get_pause(QuotaKind::Produce, published.bytes);
+        let delay = if is_congested || lacks_memory {
+            CROWDED_PAUSE
+        } else {
+            Duration::ZERO
+        };
 
         // An append queue outlives its connection, so a full disk could gather any number of them.
         let queued_max = if lacks_memory { 0 } else { BACKLOG_BYTES_MAX };
-        let append_queue =
-            self.append_queue.as_ref().filter(|queue| queue.bytes() > queued_max).cloned();
+        let append_queue = self
+            .append_queue
+            .as_ref()
+            .filter(|queue| queue.bytes() > queued_max)
+            .cloned();
 
         // Plain messages cannot wait in a log, so the publisher waits until there is memory for the next ones.
-        let mut reservation = self.agent.gateway().budget().deliveries().new_urgent_reservation();
+        let mut reservation = self
+            .agent
+            .gateway()
+            .budget()
+            .deliveries()
+            .new_urgent_reservation();
         let reservation = (!reservation.try_resize(delivered)).then_some(reservation);
 
         if append_queue.is_none()
@@ -374,7 +424,8 @@ impl Client {
     /// Charges sent bytes to the caller's quota. Returns the pause that the connection has to make before it sends more.
     #[must_use]
     pub fn charge_sent(&self, bytes: usize) -> Option<broker::security::ClientThrottle> {
-        self.agent.charge_quota_and_get_pause(QuotaKind::Fetch, bytes)
+        self.agent
+            .charge_quota_and_get_pause(QuotaKind::Fetch, bytes)
     }
 
     pub(crate) fn router(&self) -> &Arc<SubjectRouter> {
@@ -428,7 +479,9 @@ fn authorize_publish(
 
     let may_name = |target: &str, responder: Responder| {
         if subjects::inbox_of(target).is_some() {
-            return !table.inbox_owners.is_owned_by_other(target, &client.identity)
+            return !table
+                .inbox_owners
+                .is_owned_by_other(target, &client.identity)
                 || client.has_reply_grant(target);
         }
         if target.is_empty() {
@@ -439,8 +492,11 @@ fn authorize_publish(
         !needs_permission || may_write(target)
     };
     let may_name_callback = |target: &str| may_name(target, Responder::Subscriber);
-    let responder =
-        if service.is_some() || is_to_broker { Responder::Broker } else { Responder::Subscriber };
+    let responder = if service.is_some() || is_to_broker {
+        Responder::Broker
+    } else {
+        Responder::Subscriber
+    };
     if may_name(reply, responder)
         && callback_subjects(message).all(|callback| callback.is_some_and(may_name_callback))
     {
@@ -460,7 +516,10 @@ fn is_reserved(subject: &str) -> bool {
 
 /// Writes a denied access to the audit log, and returns the error. The subject is truncated, because the log's lines must not grow with what a client sends.
 fn audit_denial(agent: &NatsAgent, action: Action, subject: &str) -> OperationError {
-    let subject = format!("subject {}", &subject[..subject.floor_char_boundary(ID_BYTES_MAX)]);
+    let subject = format!(
+        "subject {}",
+        &subject[..subject.floor_char_boundary(ID_BYTES_MAX)]
+    );
     agent.gateway().guard().audit_denial(
         agent.caller(),
         action.name(),

@@ -26,11 +26,17 @@ impl RocketAgent {
     /// Wraps an agent. [`crate::attach`] must have been called for its gateway.
     #[must_use]
     pub fn new(agent: Agent) -> RocketAgent {
-        RocketAgent { driver: agent.gateway().extension(), agent }
+        RocketAgent {
+            driver: agent.gateway().extension(),
+            agent,
+        }
     }
 
     /// Records a trace event with the caller's client id, if message tracing is on.
     pub(crate) fn record_trace(&self, event: &TraceEvent<'_>) {
-        self.driver.trace.record(&TraceEvent { client: Some(&**self.client_id()), ..*event });
+        self.driver.trace.record(&TraceEvent {
+            client: Some(&**self.client_id()),
+            ..*event
+        });
     }
 }

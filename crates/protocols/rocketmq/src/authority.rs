@@ -36,7 +36,12 @@ impl AsyncRead for AuthorityMaskingStream {
         let previously_filled = buffer.filled().len();
         ready!(Pin::new(&mut self.0).poll_read(cx, buffer))?;
         let scanner = &mut self.1;
-        scanner.scan(buffer.filled_mut().get_mut(previously_filled..).unwrap_or_default());
+        scanner.scan(
+            buffer
+                .filled_mut()
+                .get_mut(previously_filled..)
+                .unwrap_or_default(),
+        );
         Poll::Ready(Ok(()))
     }
 }

@@ -34,7 +34,10 @@ pub(crate) struct Call {
 
 /// The value of a header, or an empty string if it is missing.
 pub(crate) fn header<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {
-    headers.get(name).and_then(|value| str::from_utf8(value.as_bytes()).ok()).unwrap_or_default()
+    headers
+        .get(name)
+        .and_then(|value| str::from_utf8(value.as_bytes()).ok())
+        .unwrap_or_default()
 }
 
 impl Call {
@@ -58,7 +61,12 @@ impl Call {
             caller,
             client_id.into(),
         ));
-        let call = Call { agent, server: connection.server.clone(), headers, deadline };
+        let call = Call {
+            agent,
+            server: connection.server.clone(),
+            headers,
+            deadline,
+        };
         // The first valid call removes the connection from the count of unauthenticated connections.
         if !connection.is_active.swap(true, Ordering::Relaxed) {
             connection.unauthenticated_slot.lock().take();
@@ -94,8 +102,9 @@ impl Call {
     ) -> Result<()> {
         let user = self.agent.caller().principal();
         let forbidden = |_| {
-            Code::Forbidden
-                .with_message(format_args!("{user} lacks the permission {action:?} on {name}"))
+            Code::Forbidden.with_message(format_args!(
+                "{user} lacks the permission {action:?} on {name}"
+            ))
         };
         self.agent.require(action, resource).map_err(forbidden)
     }
@@ -123,7 +132,8 @@ impl Call {
         requested: &Name,
         action: Action,
     ) -> Result<Arc<TopicImage>> {
-        self.server.topic(&self.authorized_topic_name(requested, action)?)
+        self.server
+            .topic(&self.authorized_topic_name(requested, action)?)
     }
 
     /// Translates a client's group name to the broker's, and checks that the caller may consume as that group.

@@ -20,7 +20,11 @@ impl TransactionChecker for GrpcServerState {
         half: &'a StoredRecord,
         filter: ProducerFilter,
     ) -> BoxFuture<'a, bool> {
-        Box::pin(async move { self.send_check_to_producer(topic, half, filter).await.is_some() })
+        Box::pin(async move {
+            self.send_check_to_producer(topic, half, filter)
+                .await
+                .is_some()
+        })
     }
 }
 
@@ -60,16 +64,28 @@ impl GrpcServerState {
 
         let producers: Vec<_> = producers.collect();
         let (client_topic_name, commands) = producers.get(self.random.below(producers.len()))?;
-        let message =
-            to_message(half_message, topic, client_topic_name, MessageGroupKeys::RocketMqOnly);
+        let message = to_message(
+            half_message,
+            topic,
+            client_topic_name,
+            MessageGroupKeys::RocketMqOnly,
+        );
         let handle = PendingMessageHandle {
             partition: half_message.partition,
             offset: half_message.offset,
             deliver_at_ms: 0,
             message_id: &message.system.message_id,
         };
-        let check = Some(TransactionCheck { transaction_id: handle.to_string(), message });
-        let command = Command { status: Status::ok(), settings: None, check }.encode_to_vec();
+        let check = Some(TransactionCheck {
+            transaction_id: handle.to_string(),
+            message,
+        });
+        let command = Command {
+            status: Status::ok(),
+            settings: None,
+            check,
+        }
+        .encode_to_vec();
         commands.send(command).await.ok()
     }
 }

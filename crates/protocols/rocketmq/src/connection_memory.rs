@@ -55,15 +55,26 @@ impl ConnectionMemory {
 
     /// Adjusts the connection's reservation in the node's memory budget to what its gRPC calls need, and wakes the calls that may read on. Fails if the client stalls in the middle of a message, so that the connection has to close.
     pub(crate) fn poll(&self, context: &mut Context<'_>) -> Result<(), PeerStalled> {
-        let State { reservation, demand, waiting_calls } = &mut *self.state.lock();
+        let State {
+            reservation,
+            demand,
+            waiting_calls,
+        } = &mut *self.state.lock();
         reservation.release_unused(*demand);
-        if reservation.poll_reserve(context, &self.budget, *demand).is_ready() {
+        if reservation
+            .poll_reserve(context, &self.budget, *demand)
+            .is_ready()
+        {
             waiting_calls.drain(..).for_each(Waker::wake);
         }
 
         // Only a large incomplete message holds memory of the budget, so only then must the client keep sending.
         let is_arriving = demand.unfinished_bytes() > UNCOUNTED_INPUT_BYTES;
-        let awaited = if is_arriving { AwaitedFromPeer::Input } else { AwaitedFromPeer::Nothing };
+        let awaited = if is_arriving {
+            AwaitedFromPeer::Input
+        } else {
+            AwaitedFromPeer::Nothing
+        };
         reservation.poll_peer_progress(context, "rocketmq", awaited, || self.socket.clone())
     }
 }
@@ -120,14 +131,19 @@ impl CallOverflow {
 
     /// Ready once the node's memory budget covers the buffered requests of all calls on the connection.
     pub(crate) fn poll_memory(&self, context: &Context<'_>) -> Poll<()> {
-        let State { reservation, demand, waiting_calls } =
-            &mut *self.connection_memory.state.lock();
+        let State {
+            reservation,
+            demand,
+            waiting_calls,
+        } = &mut *self.connection_memory.state.lock();
         // No waker is needed here. The connection's task calls `ConnectionMemory::poll` next, which registers its own with the budget and then wakes `waiting_calls`.
         let noop_context = &mut Context::from_waker(Waker::noop());
         let readiness =
             reservation.poll_reserve(noop_context, &self.connection_memory.budget, *demand);
         if readiness.is_pending()
-            && !waiting_calls.iter().any(|call| call.will_wake(context.waker()))
+            && !waiting_calls
+                .iter()
+                .any(|call| call.will_wake(context.waker()))
         {
             waiting_calls.push(context.waker().clone());
         }
@@ -141,7 +157,11 @@ impl CallOverflow {
             return;
         }
 
-        let State { reservation, demand: total, .. } = &mut *self.connection_memory.state.lock();
+        let State {
+            reservation,
+            demand: total,
+            ..
+        } = &mut *self.connection_memory.state.lock();
         // The first call that needs memory decides whose quota the connection is charged to.
         if *total == InputUsage::default() {
             *reservation = InputAccount::new(self.quota_owner.clone());

@@ -38,11 +38,16 @@ pub(crate) async fn handle_call(
 
     let budget = connection.server.gateway.budget();
     let call = Call::begin(&connection, head.headers).await;
-    let quota_owner = call.as_ref().map(|call| budget.quota_owner(call.agent.caller(), "rocketmq"));
+    let quota_owner = call
+        .as_ref()
+        .map(|call| budget.quota_owner(call.agent.caller(), "rocketmq"));
     let quota_owner = quota_owner.unwrap_or_default();
     // Only sends wait for memory. Other calls may be long polls, which would hold borrowed memory for as long as they wait.
-    let when_out_of_memory =
-        if method == "SendMessage" { WhenOutOfMemory::Wait } else { WhenOutOfMemory::Reject };
+    let when_out_of_memory = if method == "SendMessage" {
+        WhenOutOfMemory::Wait
+    } else {
+        WhenOutOfMemory::Reject
+    };
     let overflow = CallOverflow::new(&connection.memory, quota_owner.clone());
     let mut input = RequestReader::new(
         body,
@@ -54,7 +59,11 @@ pub(crate) async fn handle_call(
         return telemetry::handle(call, input);
     }
 
-    let bytes_max = if method == "SendMessage" { SEND_BYTES_MAX } else { REQUEST_BYTES_MAX };
+    let bytes_max = if method == "SendMessage" {
+        SEND_BYTES_MAX
+    } else {
+        REQUEST_BYTES_MAX
+    };
     let outcome = match call {
         Err(status) => {
             // A response before the end of the request would reset the stream.
@@ -87,7 +96,9 @@ fn start_handler<'a>(
 ) -> Result<BoxFuture<'a, Result<EncodedMessages>>> {
     macro_rules! run {
         ($handler:path, $encode:path) => {
-            $handler(call, decode(request)?).map(|outcome| outcome.map($encode)).boxed()
+            $handler(call, decode(request)?)
+                .map(|outcome| outcome.map($encode))
+                .boxed()
         };
     }
     Ok(match method {
@@ -128,5 +139,8 @@ fn encode_success(rest: impl Message) -> EncodedMessages {
 }
 
 fn encode_stream(messages: Vec<impl Message>) -> EncodedMessages {
-    messages.into_iter().map(|message| message.encode_to_vec()).collect()
+    messages
+        .into_iter()
+        .map(|message| message.encode_to_vec())
+        .collect()
 }

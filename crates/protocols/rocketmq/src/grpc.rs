@@ -76,7 +76,9 @@ impl RequestReader {
             if let Some(&[is_compressed, a, b, c, d]) = self.buffer.first_chunk() {
                 let len = usize::try_from(u32::from_be_bytes([a, b, c, d])).unwrap_or(usize::MAX);
                 if is_compressed != 0 {
-                    return Err(Status::unimplemented("compressed requests are not supported"));
+                    return Err(Status::unimplemented(
+                        "compressed requests are not supported",
+                    ));
                 }
 
                 if len > bytes_max {
@@ -137,7 +139,10 @@ impl RequestReader {
             Some(&[_, a, b, c, d]) => u32::from_be_bytes([a, b, c, d]),
             None => 0,
         };
-        let len = PREFIX_LEN + usize::try_from(declared_len).unwrap_or(bytes_max).min(bytes_max);
+        let len = PREFIX_LEN
+            + usize::try_from(declared_len)
+                .unwrap_or(bytes_max)
+                .min(bytes_max);
         if !self.overflow.charge_partial_message(
             bytes - self.granted_bytes,
             len.saturating_sub(self.buffer.len()),
@@ -185,6 +190,8 @@ pub(crate) fn streaming_response(
 ) -> Response {
     let body = EncodeBody::new_server(PassthroughEncoder, messages, None, Default::default(), None);
     let mut response = Response::new(tonic::body::Body::new(body));
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    response
+        .headers_mut()
+        .insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     response
 }

@@ -54,7 +54,12 @@ pub(crate) async fn maintain_registrations(server: Arc<GrpcServerState>) {
         }
 
         let register = |registration: ConsumerRegistration| async move {
-            let ConsumerRegistration { agent, group, queues, filters } = registration;
+            let ConsumerRegistration {
+                agent,
+                group,
+                queues,
+                filters,
+            } = registration;
             let member = Member {
                 id: agent.client_id().clone(),
                 host: agent.caller().address().to_string().into(),
@@ -79,7 +84,9 @@ pub(crate) async fn maintain_registrations(server: Arc<GrpcServerState>) {
                     .await,
             );
         };
-        stream::iter(due_registrations).for_each_concurrent(CALLS_AT_ONCE, register).await;
+        stream::iter(due_registrations)
+            .for_each_concurrent(CALLS_AT_ONCE, register)
+            .await;
     }
 }
 
@@ -90,17 +97,26 @@ pub(crate) fn registrations_of(
 ) -> Vec<ConsumerRegistration> {
     let mut by_group = BTreeMap::<Arc<str>, ConsumerRegistration>::new();
     for ((group, topic), subscription) in &session.subscriptions {
-        let partition_count = server.topic(topic).map_or(0, |topic| topic.partitions.len());
-        let registration = by_group.entry(group.clone()).or_insert_with(|| ConsumerRegistration {
-            agent: subscription.agent.clone(),
-            group: group.clone(),
-            queues: Queues::new(),
-            filters: Filters::new(),
-        });
+        let partition_count = server
+            .topic(topic)
+            .map_or(0, |topic| topic.partitions.len());
+        let registration = by_group
+            .entry(group.clone())
+            .or_insert_with(|| ConsumerRegistration {
+                agent: subscription.agent.clone(),
+                group: group.clone(),
+                queues: Queues::new(),
+                filters: Filters::new(),
+            });
 
-        registration.queues.push((topic.clone(), (0..).take(partition_count).collect()));
+        registration
+            .queues
+            .push((topic.clone(), (0..).take(partition_count).collect()));
         if let Some(text) = &subscription.filter {
-            let filter = Filter { is_sql: false, text: text.to_string().into() };
+            let filter = Filter {
+                is_sql: false,
+                text: text.to_string().into(),
+            };
             registration.filters.push((topic.clone(), filter));
         }
     }
@@ -112,7 +128,14 @@ pub(crate) async fn leave_groups(registrations: Vec<ConsumerRegistration>) {
     let leave = |registration: ConsumerRegistration| async move {
         let call =
             MemberListRequest::Leave(registration.agent.client_id().clone(), ANY_CONNECTION_ID);
-        drop(registration.agent.call_coordinator(&registration.group, call, SCAN_PERIOD).await);
+        drop(
+            registration
+                .agent
+                .call_coordinator(&registration.group, call, SCAN_PERIOD)
+                .await,
+        );
     };
-    stream::iter(registrations).for_each_concurrent(CALLS_AT_ONCE, leave).await;
+    stream::iter(registrations)
+        .for_each_concurrent(CALLS_AT_ONCE, leave)
+        .await;
 }

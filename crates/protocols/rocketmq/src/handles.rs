@@ -45,14 +45,22 @@ impl Receipt {
 
     /// The name of the queue that has the lease.
     pub(crate) fn queue_name(&self, group: &Arc<str>) -> Arc<str> {
-        self.lite_topic.as_ref().map_or_else(|| group.clone(), |key| keyed::queue_name(group, key))
+        self.lite_topic
+            .as_ref()
+            .map_or_else(|| group.clone(), |key| keyed::queue_name(group, key))
     }
 }
 
 impl fmt::Display for Receipt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-{}-{}-{}", self.partition, self.offset, self.token, self.push_deliveries)?;
-        self.lite_topic.iter().try_for_each(|name| write!(f, "/{name}"))
+        write!(
+            f,
+            "{}-{}-{}-{}",
+            self.partition, self.offset, self.token, self.push_deliveries
+        )?;
+        self.lite_topic
+            .iter()
+            .try_for_each(|name| write!(f, "/{name}"))
     }
 }
 
@@ -80,12 +88,21 @@ impl PendingMessageHandle<'_> {
 
 impl fmt::Display for PendingMessageHandle<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-{}-{}-{}", self.partition, self.offset, self.deliver_at_ms, self.message_id)
+        write!(
+            f,
+            "{}-{}-{}-{}",
+            self.partition, self.offset, self.deliver_at_ms, self.message_id
+        )
     }
 }
 
 /// Splits a handle into its partition, its offset and two more parts. The last may contain dashes.
 fn split_handle(text: &str) -> Option<(i32, i64, &str, &str)> {
     let mut parts = text.splitn(4, '-');
-    Some((parts.next()?.parse().ok()?, parts.next()?.parse().ok()?, parts.next()?, parts.next()?))
+    Some((
+        parts.next()?.parse().ok()?,
+        parts.next()?.parse().ok()?,
+        parts.next()?,
+        parts.next()?,
+    ))
 }

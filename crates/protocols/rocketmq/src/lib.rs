@@ -54,11 +54,20 @@ pub fn attach(gateway: &Gateway) {
         notification_sink: Default::default(),
     });
 
-    internal_client.router.link().serve(&driver, Driver::handle_node_request);
-    internal_client.router.serve(&driver, Driver::handle_check_request);
+    internal_client
+        .router
+        .link()
+        .serve(&driver, Driver::handle_node_request);
+    internal_client
+        .router
+        .serve(&driver, Driver::handle_check_request);
     internal_client.spawn(trace::write_trace_events(internal_client.clone(), events));
     gateway.attach_extension(&driver);
     internal_client.spawn(transaction_checks::run_transaction_checks(Arc::new(
-        TransactionChecks { node, delays, driver },
+        TransactionChecks {
+            node,
+            delays,
+            driver,
+        },
     )));
 }

@@ -77,7 +77,11 @@ impl Server {
             &state.gateway.env().supervisor,
             guests::maintain_registrations(state.clone()),
         );
-        Server { state, tasks, connection_counts }
+        Server {
+            state,
+            tasks,
+            connection_counts,
+        }
     }
 
     /// Serves the connections of a listener until the server stops.
@@ -94,15 +98,16 @@ impl Server {
 
         SlowConsumerMonitor::limit_send_buffers(&listener);
         let connection_table = self.state.gateway.connections().clone();
-        self.tasks.spawn_supervised(&self.state.gateway.env().supervisor, async move {
-            listeners::accept_loop(
-                &mut listener,
-                &connection_counts,
-                Some(&connection_table),
-                serve,
-            )
-            .await
-        });
+        self.tasks
+            .spawn_supervised(&self.state.gateway.env().supervisor, async move {
+                listeners::accept_loop(
+                    &mut listener,
+                    &connection_counts,
+                    Some(&connection_table),
+                    serve,
+                )
+                .await
+            });
     }
 
     /// Ends all connections and tasks.
@@ -126,8 +131,9 @@ async fn serve_connection(
     let auth = server.gateway.guard();
     let address = permit.address();
     let permit = Mutex::new(Some(permit));
-    let unauthenticated_slot =
-        auth.track_unauthenticated(address).ok_or(io::ErrorKind::QuotaExceeded)?;
+    let unauthenticated_slot = auth
+        .track_unauthenticated(address)
+        .ok_or(io::ErrorKind::QuotaExceeded)?;
     let unauthenticated_slot = Mutex::new(Some(unauthenticated_slot));
 
     let mut connection_info = ConnectionInfo::new(FrontEnd::RocketMq, address);
@@ -204,7 +210,10 @@ impl GrpcConnection {
         ) {
             return Poll::Ready("it does not read its answers");
         }
-        self.revocation.lock().poll(context).map(|()| "the authentication has ended")
+        self.revocation
+            .lock()
+            .poll(context)
+            .map(|()| "the authentication has ended")
     }
 
     /// Checks the connection periodically. Returns a reason once it has to be closed: it is unauthenticated, does not read its responses, or is idle.

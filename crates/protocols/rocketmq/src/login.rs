@@ -27,7 +27,11 @@ impl GrpcConnection {
         let authorization = header(headers, "authorization");
         let time = header(headers, "x-mq-date-time");
         if let Some(last) = &*self.last_signature.lock()
-            && bool::from(last.authorization.as_bytes().ct_eq(authorization.as_bytes()))
+            && bool::from(
+                last.authorization
+                    .as_bytes()
+                    .ct_eq(authorization.as_bytes()),
+            )
             && last.time == time
             && auth.is_login_current(&last.caller)
         {
@@ -43,10 +47,14 @@ impl GrpcConnection {
         // Several clients send their local time as if it were UTC, so only the date is checked.
         let is_recent = noon_ms(time)
             .is_some_and(|ms| ms.abs_diff(gateway.env().clock.wall_ms()) < SKEW_MS_MAX);
-        Code::Unauthorized
-            .ensure(is_recent, "the date of the request is wrong; check the client's clock")?;
+        Code::Unauthorized.ensure(
+            is_recent,
+            "the date of the request is wrong; check the client's clock",
+        )?;
 
-        let caller = auth.log_in_signed(user, time.as_bytes(), &signature, self.info).await;
+        let caller = auth
+            .log_in_signed(user, time.as_bytes(), &signature, self.info)
+            .await;
         let caller = caller.map_err(|error| match error {
             LoginError::TooWeak(requirement) => {
                 Code::Unauthorized.with_message(requirement.to_string())
@@ -59,7 +67,9 @@ impl GrpcConnection {
         // Close the connection when these credentials are revoked.
         self.revocation.lock().watch(auth, &caller);
         // If the user has too many connections, this one loses its slot and is closed.
-        self.permit.lock().take_if(|permit| !permit.assign_user(&caller));
+        self.permit
+            .lock()
+            .take_if(|permit| !permit.assign_user(&caller));
         *self.last_signature.lock() = Some(VerifiedSignature {
             authorization: authorization.to_owned(),
             time: time.to_owned(),
@@ -72,14 +82,26 @@ impl GrpcConnection {
 /// Parses the header `authorization` into the user and the signature.
 fn parse_authorization(authorization: &str) -> Option<(&str, Vec<u8>)> {
     let fields = authorization.strip_prefix("MQv2-HMAC-SHA1")?;
-    let field = |name| fields.split(',').find_map(|field| field.trim().strip_prefix(name));
+    let field = |name| {
+        fields
+            .split(',')
+            .find_map(|field| field.trim().strip_prefix(name))
+    };
     // Some clients append a region and a service.
-    let user = field("Credential=")?.split('/').next().filter(|user| !user.is_empty())?;
+    let user = field("Credential=")?
+        .split('/')
+        .next()
+        .filter(|user| !user.is_empty())?;
     Some((user, hex::decode(field("Signature=")?).ok()?))
 }
 
 /// The middle of the day that a time names, with or without dashes.
 fn noon_ms(time: &str) -> Option<i64> {
     let date = time.split('T').next()?;
-    Some(format!("{date}T12Z").parse::<jiff::Timestamp>().ok()?.as_millisecond())
+    Some(
+        format!("{date}T12Z")
+            .parse::<jiff::Timestamp>()
+            .ok()?
+            .as_millisecond(),
+    )
 }

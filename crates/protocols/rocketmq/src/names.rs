@@ -19,8 +19,9 @@ pub(crate) fn to_broker_name(namespace: &str, name: &str) -> Result<String, Stri
     if name.is_empty() || namespace.len() + name.len() > NAME_BYTES_MAX {
         return Err(format!("a name has 1 to {NAME_BYTES_MAX} characters"));
     }
-    let name =
-        [namespace, if namespace.is_empty() { "" } else { "." }, name].concat().replace('%', ".");
+    let name = [namespace, if namespace.is_empty() { "" } else { "." }, name]
+        .concat()
+        .replace('%', ".");
     check_topic_name(&name).map_err(|error| error.to_string())?;
     Ok(name)
 }
@@ -36,5 +37,10 @@ pub(crate) fn create_topic_request(name: &str, partitions: Option<i32>) -> Creat
         ("max.message.bytes".to_owned(), SEND_BYTES_MAX.to_string()),
         ("key.index.enable".to_owned(), "true".to_owned()),
     ]);
-    CreateTopic { name: name.to_owned(), partitions, configs, ..CreateTopic::default() }
+    CreateTopic {
+        name: name.to_owned(),
+        partitions,
+        configs,
+        ..CreateTopic::default()
+    }
 }

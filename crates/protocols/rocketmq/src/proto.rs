@@ -26,11 +26,16 @@ impl Time {
     pub(crate) fn from_ms(ms: i64) -> Time {
         // Clients fail on times after the year 9999, and a Kafka producer can set any.
         let ms = ms.clamp(0, 253_402_300_799_999);
-        Time { seconds: ms / 1000, nanos: i32::try_from(ms % 1000 * 1_000_000).unwrap_or(0) }
+        Time {
+            seconds: ms / 1000,
+            nanos: i32::try_from(ms % 1000 * 1_000_000).unwrap_or(0),
+        }
     }
 
     pub(crate) fn ms(&self) -> i64 {
-        self.seconds.saturating_mul(1000).saturating_add(i64::from(self.nanos / 1_000_000))
+        self.seconds
+            .saturating_mul(1000)
+            .saturating_add(i64::from(self.nanos / 1_000_000))
     }
 
     /// Converts it to a duration, which is zero if the value is negative.
@@ -47,7 +52,10 @@ impl From<Duration> for Time {
 
 impl FilterExpression {
     pub(crate) fn validate(&self) -> gateway::Result<gateway::Expression> {
-        let filter = gateway::Expression { kind: self.kind, expression: self.expression.clone() };
+        let filter = gateway::Expression {
+            kind: self.kind,
+            expression: self.expression.clone(),
+        };
         filter.check().map(|()| filter)
     }
 }

@@ -46,7 +46,10 @@ impl Call {
     /// Reserves `count` entries in the node's session state, within the limits of the user and the node.
     pub(crate) fn reserve_session_entries(&self, count: usize) -> Result<PoolReservation> {
         let items =
-            self.server.sessions.entry_slots.take(self.agent.caller(), count, SESSION_ITEMS_MAX);
+            self.server
+                .sessions
+                .entry_slots
+                .take(self.agent.caller(), count, SESSION_ITEMS_MAX);
         items.ok_or_else(|| Code::Busy.with_message(TOO_MANY_ITEMS))
     }
 
@@ -58,7 +61,10 @@ impl Call {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(vacant) => {
                 let session_slot =
-                    self.server.sessions.session_slots.take(self.agent.caller(), 1, SESSIONS_MAX);
+                    self.server
+                        .sessions
+                        .session_slots
+                        .take(self.agent.caller(), 1, SESSIONS_MAX);
                 Code::Busy.ensure(
                     session_slot.is_some(),
                     "this node has too many clients, or too many of this user",
@@ -126,7 +132,10 @@ impl Call {
                 drop(reservation);
                 server.sessions.group_registered.notify_one();
             });
-            subscription.last_registration = Some(Registration { generation, registered_at: now });
+            subscription.last_registration = Some(Registration {
+                generation,
+                registered_at: now,
+            });
         }
         Ok(subscription)
     }
@@ -157,7 +166,13 @@ impl Call {
     ///
     /// The client's leases, the locks on the messages that it has received, are shortened to `INVISIBLE_MIN`. It can still acknowledge them for that moment, and then other consumers get them.
     pub(crate) async fn end_session(&self) {
-        let Some(session) = self.server.sessions.table.lock().remove(&self.session_key()) else {
+        let Some(session) = self
+            .server
+            .sessions
+            .table
+            .lock()
+            .remove(&self.session_key())
+        else {
             return;
         };
         let leases = std::mem::take(&mut session.lock().auto_renewed_leases);
@@ -166,7 +181,14 @@ impl Call {
         let releasing = stream::iter(leases).for_each_concurrent(
             RENEWALS_AT_ONCE,
             |(receipt, lease)| async move {
-                renew_lease(&lease.agent, &receipt, lease.group, lease.topic, INVISIBLE_MIN).await;
+                renew_lease(
+                    &lease.agent,
+                    &receipt,
+                    lease.group,
+                    lease.topic,
+                    INVISIBLE_MIN,
+                )
+                .await;
             },
         );
         releasing.await;
@@ -203,12 +225,21 @@ pub(crate) async fn maintain_sessions(server: Arc<GrpcServerState>) {
         });
 
         let renew = |renewal: Renewal| async move {
-            let Renewal { session, agent, receipt, group, topic, lease_duration } = renewal;
+            let Renewal {
+                session,
+                agent,
+                receipt,
+                group,
+                topic,
+                lease_duration,
+            } = renewal;
             if !renew_lease(&agent, &receipt, group, topic, lease_duration).await {
                 session.lock().auto_renewed_leases.remove(&receipt);
             }
         };
-        stream::iter(due_renewals(&server, now)).for_each_concurrent(RENEWALS_AT_ONCE, renew).await;
+        stream::iter(due_renewals(&server, now))
+            .for_each_concurrent(RENEWALS_AT_ONCE, renew)
+            .await;
     }
 }
 
@@ -217,16 +248,23 @@ fn due_renewals(server: &GrpcServerState, now: Duration) -> Vec<Renewal> {
     let mut renewals = Vec::new();
     for session in server.sessions.all() {
         let mut state = session.lock();
-        state.auto_renewed_leases.retain(|_, lease| now < lease.leased_at + RENEWAL_MAX);
+        state
+            .auto_renewed_leases
+            .retain(|_, lease| now < lease.leased_at + RENEWAL_MAX);
         if now >= state.alive_until {
             continue;
         }
 
-        for (receipt, lease) in
-            state.auto_renewed_leases.iter_mut().filter(|(_, lease)| lease.next_renewal_at <= now)
+        for (receipt, lease) in state
+            .auto_renewed_leases
+            .iter_mut()
+            .filter(|(_, lease)| lease.next_renewal_at <= now)
         {
-            let lease_duration =
-                server.gateway.group_settings(&lease.group).leases.record_lock_duration;
+            let lease_duration = server
+                .gateway
+                .group_settings(&lease.group)
+                .leases
+                .record_lock_duration;
             lease.next_renewal_at = now + lease_duration / 3;
             renewals.push(Renewal {
                 session: session.clone(),
@@ -249,7 +287,12 @@ async fn renew_lease(
     topic: Arc<str>,
     duration: Duration,
 ) -> bool {
-    let Receipt { partition, offset, token, .. } = *receipt;
+    let Receipt {
+        partition,
+        offset,
+        token,
+        ..
+    } = *receipt;
     let topic_partition = (topic, partition);
     let queue = receipt.queue_name(&group);
     let outcome = agent

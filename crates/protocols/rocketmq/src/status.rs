@@ -62,12 +62,19 @@ impl Code {
         ) {
             broker::refusals::record_limit_hit("rocketmq", &message);
         }
-        Status { code: self as i32, message: message.to_string() }
+        Status {
+            code: self as i32,
+            message: message.to_string(),
+        }
     }
 
     /// Fails with this code unless a condition holds.
     pub(crate) fn ensure(self, condition: bool, message: impl Display) -> Result<()> {
-        if condition { Ok(()) } else { Err(self.with_message(message)) }
+        if condition {
+            Ok(())
+        } else {
+            Err(self.with_message(message))
+        }
     }
 }
 
@@ -82,7 +89,9 @@ impl Status {
 
     /// Combines the statuses of a call's entries: their common status, or `Mixed` if the codes differ.
     pub(crate) fn combine<'a>(mut entries: impl Iterator<Item = &'a Status>) -> Status {
-        let Some(first) = entries.next() else { return Status::ok() };
+        let Some(first) = entries.next() else {
+            return Status::ok();
+        };
         if entries.all(|entry| entry.code == first.code) {
             first.clone()
         } else {

@@ -47,8 +47,10 @@ impl AsRef<[u8]> for ResponseBytes {
 impl SendProgress {
     /// The connection's progress, if it has an unsent response.
     pub(crate) fn unsent(&self) -> Option<UnsentBytes> {
-        (Arc::strong_count(&self.0) > 1)
-            .then(|| UnsentBytes { unreserved: 0, sent_total: self.0.load(Relaxed) })
+        (Arc::strong_count(&self.0) > 1).then(|| UnsentBytes {
+            unreserved: 0,
+            sent_total: self.0.load(Relaxed),
+        })
     }
 
     /// Builds a successful gRPC response from encoded messages. Until it is sent, it counts against the memory budget, and holds `period_token`, by which the connection detects a client that does not read.
@@ -66,15 +68,23 @@ impl SendProgress {
             bytes.extend_from_slice(&message);
         }
 
-        let response_bytes =
-            ResponseBytes { bytes, _progress: self.clone(), _period: period_token };
-        let remaining =
-            Some(budget.deliveries().charge_until_dropped(Bytes::from_owner(response_bytes)));
+        let response_bytes = ResponseBytes {
+            bytes,
+            _progress: self.clone(),
+            _period: period_token,
+        };
+        let remaining = Some(
+            budget
+                .deliveries()
+                .charge_until_dropped(Bytes::from_owner(response_bytes)),
+        );
         let mut response = Response::new(tonic::body::Body::new(ResponseBody {
             remaining,
             progress: self.clone(),
         }));
-        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+        response
+            .headers_mut()
+            .insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
         response
     }
 }

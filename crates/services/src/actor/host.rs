@@ -4,7 +4,10 @@
 //! - a key has at most one instance here, because a new one waits until the last one is gone;
 //! - an instance gets only calls of its own epoch.
 
-#![expect(clippy::disallowed_types, reason = "the host needs the ids of its tasks")]
+#![expect(
+    clippy::disallowed_types,
+    reason = "the host needs the ids of its tasks"
+)]
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -58,9 +61,16 @@ impl Bus {
         let (inbox, stop) = WorkerInbox::open(self, A::PATTERN, Some(DEACTIVATED_SUBJECT)).await?;
         let service_info = inbox.service_info.clone();
         let create = Arc::new(create);
-        let host =
-            ActorHost { service_info, create, instances: HashMap::new(), tasks: JoinSet::new() };
-        Ok(Service { stop, task: tokio::spawn(host.run(inbox)) })
+        let host = ActorHost {
+            service_info,
+            create,
+            instances: HashMap::new(),
+            tasks: JoinSet::new(),
+        };
+        Ok(Service {
+            stop,
+            task: tokio::spawn(host.run(inbox)),
+        })
     }
 }
 
@@ -71,7 +81,10 @@ impl<A: Actor, F: Fn(&str) -> A + Send + Sync + 'static> ActorHost<F> {
             // Forget the instances that have ended, unless a newer one has replaced them.
             while let Some(ended) = self.tasks.try_join_next_with_id() {
                 if let Ok((task, key)) = ended
-                    && self.instances.get(&key).is_some_and(|instance| instance.task == task)
+                    && self
+                        .instances
+                        .get(&key)
+                        .is_some_and(|instance| instance.task == task)
                 {
                     self.instances.remove(&key);
                 }
@@ -79,13 +92,22 @@ impl<A: Actor, F: Fn(&str) -> A + Send + Sync + 'static> ActorHost<F> {
             match event {
                 Event::Message(message) => self.receive(message).await,
                 // The connection is lost, and the broker gives its actors to other workers. Dropping `keep_alive` ends an instance.
-                _ => self.instances.values_mut().for_each(|instance| instance.keep_alive = None),
+                _ => self
+                    .instances
+                    .values_mut()
+                    .for_each(|instance| instance.keep_alive = None),
             }
         }
         // An instance whose mailbox has no sender ends after its last call. Dropping its keep-alive would cancel that call.
-        let _keep_alives =
-            Vec::from_iter(self.instances.drain().map(|(_, instance)| instance.keep_alive));
-        timeout(DRAIN, async { while self.tasks.join_next().await.is_some() {} }).await;
+        let _keep_alives = Vec::from_iter(
+            self.instances
+                .drain()
+                .map(|(_, instance)| instance.keep_alive),
+        );
+        timeout(DRAIN, async {
+            while self.tasks.join_next().await.is_some() {}
+        })
+        .await;
     }
 
     /// Handles a message of the broker for this type of actor. Its headers name the actor's key and epoch, which identifies one activation of that actor.
@@ -98,8 +120,10 @@ impl<A: Actor, F: Fn(&str) -> A + Send + Sync + 'static> ActorHost<F> {
             [Some(service), Some(key), Some(epoch)] if service == A::PATTERN => {
                 if message.subject != DEACTIVATED_SUBJECT {
                     self.dispatch_call(key, epoch, Box::new(message));
-                } else if let Some(instance) =
-                    self.instances.get_mut(key).filter(|instance| instance.epoch == epoch)
+                } else if let Some(instance) = self
+                    .instances
+                    .get_mut(key)
+                    .filter(|instance| instance.epoch == epoch)
                 {
                     // Dropping this sender ends the instance.
                     instance.keep_alive = None;
@@ -124,7 +148,11 @@ impl<A: Actor, F: Fn(&str) -> A + Send + Sync + 'static> ActorHost<F> {
     ///
     /// If that activation has no running instance, this starts one. It waits for the key's previous instance to end, so that two never overlap.
     fn dispatch_call(&mut self, key: &str, epoch: &str, mut call: Box<OwnedMessage>) {
-        match self.instances.get(key).filter(|handle| handle.keep_alive.is_some()) {
+        match self
+            .instances
+            .get(key)
+            .filter(|handle| handle.keep_alive.is_some())
+        {
             // A call with an older epoch comes from a former leader, which can commit nothing.
             Some(handle) if epoch < handle.epoch.as_str() => return,
             Some(handle) if epoch == handle.epoch => match handle.calls.send(call) {

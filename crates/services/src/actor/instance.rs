@@ -55,8 +55,18 @@ impl ActorInstance {
         let bus = service_info.bus.clone();
         let key = key.to_owned();
         let epoch = epoch.to_owned();
-        let activation = Activation { bus, key, epoch, timers: Vec::new() };
-        ActorInstance { service_info, activation, mailbox, subject_filter }
+        let activation = Activation {
+            bus,
+            key,
+            epoch,
+            timers: Vec::new(),
+        };
+        ActorInstance {
+            service_info,
+            activation,
+            mailbox,
+            subject_filter,
+        }
     }
 
     /// Runs the actor instance from `first_call` until it ends by itself, or until `revoked` resolves because the host ends it. Then calls the actor's `deactivate`, with a timeout. That is skipped if the actor has panicked or was never activated.
@@ -122,7 +132,8 @@ impl ActorInstance {
             Ok(actor) => return Some(actor),
             Err(failure) => failure,
         };
-        self.finish_call(call, started_at, Err(failure), OnFailure::Deactivate).await;
+        self.finish_call(call, started_at, Err(failure), OnFailure::Deactivate)
+            .await;
         None
     }
 
@@ -146,8 +157,13 @@ impl ActorInstance {
         ))
         .await;
         let has_panicked = outcome.is_err();
-        let on_failure = if has_panicked { OnFailure::Deactivate } else { OnFailure::KeepActive };
-        self.finish_call(call, started_at, outcome.flatten(), on_failure).await;
+        let on_failure = if has_panicked {
+            OnFailure::Deactivate
+        } else {
+            OnFailure::KeepActive
+        };
+        self.finish_call(call, started_at, outcome.flatten(), on_failure)
+            .await;
         !has_panicked
     }
 
@@ -163,7 +179,13 @@ impl ActorInstance {
         let deactivate = (on_failure == OnFailure::Deactivate).then_some("true");
         let failure_headers =
             HeaderBlockBuilder::default().with_optional(headers::DEACTIVATE, deactivate);
-        send_reply(&self.service_info.bus, &call.reply, outcome, failure_headers).await;
+        send_reply(
+            &self.service_info.bus,
+            &call.reply,
+            outcome,
+            failure_headers,
+        )
+        .await;
     }
 
     /// Waits for the actor's next call, and runs its timers meanwhile. Calls and due timers alternate, so that neither starves. `None` if no call can come any more, as after the idle time or a panic.
@@ -186,8 +208,12 @@ impl ActorInstance {
                 self.mailbox.close();
             }
 
-            let wake_at =
-                self.activation.timers.iter().map(|timer| timer.due).fold(idle_deadline, Ord::min);
+            let wake_at = self
+                .activation
+                .timers
+                .iter()
+                .map(|timer| timer.due)
+                .fold(idle_deadline, Ord::min);
             if let Some(call) = timeout(wake_at.saturating_sub(now), self.mailbox.recv()).await {
                 return call;
             }
@@ -197,13 +223,23 @@ impl ActorInstance {
     /// Runs the actor's timer that is most overdue, if one is. Returns false if the actor has panicked.
     async fn run_due_timer<A: Actor>(&mut self, actor: &mut A) -> bool {
         let now = self.activation.now();
-        let timers = self.activation.timers.iter_mut().filter(|timer| timer.due <= now);
-        let Some(timer) = timers.min_by_key(|timer| timer.due) else { return true };
+        let timers = self
+            .activation
+            .timers
+            .iter_mut()
+            .filter(|timer| timer.due <= now);
+        let Some(timer) = timers.min_by_key(|timer| timer.due) else {
+            return true;
+        };
         timer.due = now.saturating_add(timer.every);
         let name = timer.name.clone();
         let ticking = async { actor.tick(&name, &mut self.activation).await };
-        catch_panic(chain::with_call_chain(&[], self.subject_filter.as_deref(), ticking))
-            .await
-            .is_ok()
+        catch_panic(chain::with_call_chain(
+            &[],
+            self.subject_filter.as_deref(),
+            ticking,
+        ))
+        .await
+        .is_ok()
     }
 }

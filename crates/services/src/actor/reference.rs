@@ -28,13 +28,21 @@ impl Bus {
         } else {
             Ok(A::PATTERN.replacen('*', key, 1))
         };
-        ActorRef { bus: self.clone(), subject, actor: PhantomData }
+        ActorRef {
+            bus: self.clone(),
+            subject,
+            actor: PhantomData,
+        }
     }
 
     /// The actor of a pattern without a wildcard: that of a serial service, or that of this connection's session.
     #[must_use]
     pub fn sole_actor<A: Actor>(&self) -> ActorRef<A> {
-        ActorRef { bus: self.clone(), subject: Ok(A::PATTERN.to_owned()), actor: PhantomData }
+        ActorRef {
+            bus: self.clone(),
+            subject: Ok(A::PATTERN.to_owned()),
+            actor: PhantomData,
+        }
     }
 }
 
@@ -58,7 +66,9 @@ impl<A: Actor> ActorRef<A> {
         if !is_valid || !A::IS_DURABLE {
             return Err(Error::InvalidName(id.to_owned()));
         }
-        self.bus.request_with_retries(self.subject()?, id, &json::encode(call)?).await
+        self.bus
+            .request_with_retries(self.subject()?, id, &json::encode(call)?)
+            .await
     }
 
     /// Calls the actor once, and answers its questions meanwhile; see [`Bus::request_with_callback`].
@@ -72,7 +82,9 @@ impl<A: Actor> ActorRef<A> {
         R: Serialize,
         F: Future<Output = Result<R, Failure>>,
     {
-        self.bus.request_with_callback(self.subject()?, call, callback).await
+        self.bus
+            .request_with_callback(self.subject()?, call, callback)
+            .await
     }
 
     /// Sends a call, and waits for nothing. It runs at most once. An actor may tell itself.
@@ -87,6 +99,10 @@ impl<A: Actor> ActorRef<A> {
 
 impl<A> Clone for ActorRef<A> {
     fn clone(&self) -> ActorRef<A> {
-        ActorRef { bus: self.bus.clone(), subject: self.subject.clone(), actor: PhantomData }
+        ActorRef {
+            bus: self.bus.clone(),
+            subject: self.subject.clone(),
+            actor: PhantomData,
+        }
     }
 }

@@ -71,7 +71,11 @@ impl Activation {
     pub fn start_timer(&mut self, name: &str, every: Duration) {
         self.stop_timer(name);
         let due = self.now().saturating_add(every);
-        self.timers.push(Timer { name: name.to_owned(), every, due });
+        self.timers.push(Timer {
+            name: name.to_owned(),
+            every,
+            due,
+        });
     }
 
     /// Stops a local timer.
@@ -148,16 +152,25 @@ impl<'a, S: Serialize + DeserializeOwned + Default> Turn<'a, S> {
             }
             commit_headers = commit_headers.with(headers::REMIND, reminder_header(name, *delay));
         }
-        Ok(commit_headers
-            .with_optional(headers::DEACTIVATE, self.wants_deactivation.then_some("true")))
+        Ok(commit_headers.with_optional(
+            headers::DEACTIVATE,
+            self.wants_deactivation.then_some("true"),
+        ))
     }
 }
 
 /// The value of `Walser-Remind`.
 pub(super) fn reminder_header(name: &str, after: Option<Duration>) -> String {
-    after.map_or_else(|| format!("{name} -"), |delay| format!("{name} {}", delay.as_millis()))
+    after.map_or_else(
+        || format!("{name} -"),
+        |delay| format!("{name} {}", delay.as_millis()),
+    )
 }
 
 fn read_state<S: DeserializeOwned>(text: &str) -> Result<S, Error> {
-    json::decode(&STANDARD.decode(text).map_err(|error| Error::Json(error.to_string()))?)
+    json::decode(
+        &STANDARD
+            .decode(text)
+            .map_err(|error| Error::Json(error.to_string()))?,
+    )
 }

@@ -34,7 +34,11 @@ impl Client {
     /// Runs the connection, and reconnects whenever it is lost, until the client is closed.
     async fn run(self: Arc<Client>, dialer: Dialer, mut opened: OpenedStream) {
         while let Some(send_buffer) = self.attach(opened.payload_max) {
-            let connection = Connection { client: &self, dialer: &dialer, send_buffer };
+            let connection = Connection {
+                client: &self,
+                dialer: &dialer,
+                send_buffer,
+            };
             let close_reason = wire::run_connection(
                 opened.stream,
                 opened.unread,
@@ -129,7 +133,11 @@ impl ClientState {
         }
         // The last token of a reply subject is the id of its request.
         let id = message.subject.rsplit('.').next()?.parse().ok()?;
-        self.requests.remove(&id)?.reply.send(Ok(message.to_owned_message())).ok()
+        self.requests
+            .remove(&id)?
+            .reply
+            .send(Ok(message.to_owned_message()))
+            .ok()
     }
 
     /// Fails the request, subscription or next flush that a NATS `-ERR` is about. The protocol offers only the error's text to find that.
@@ -137,13 +145,16 @@ impl ClientState {
         let error = || Error::Denied(text.to_owned());
         let mentions = |action: &str, name: &str| text.contains(&format!("{action} \"{name}\""));
         if text.contains("Publish to") {
-            let rejected =
-                self.requests.extract_if(|_, request| mentions("Publish to", &request.subject));
+            let rejected = self
+                .requests
+                .extract_if(|_, request| mentions("Publish to", &request.subject));
             let rejected = Vec::from_iter(rejected.map(|(_, request)| request.reply));
             if rejected.is_empty() {
                 self.publish_error = Some(error());
             }
-            return rejected.into_iter().for_each(|reply| drop(reply.send(Err(error()))));
+            return rejected
+                .into_iter()
+                .for_each(|reply| drop(reply.send(Err(error()))));
         }
 
         // A new subscription has a ping right behind it, so the first unanswered ping tells which one is meant.

@@ -78,7 +78,12 @@ impl Server {
 
 impl Dialer {
     pub(crate) fn new(env: Env, options: Options, server: Server) -> Dialer {
-        Dialer { env, options, server, discovered: Mutex::default() }
+        Dialer {
+            env,
+            options,
+            server,
+            discovered: Mutex::default(),
+        }
     }
 
     /// Opens an authenticated connection. Tries each configured or discovered address once, from a random one on, so that clients spread over the nodes.
@@ -99,7 +104,10 @@ impl Dialer {
         let mut error = Error::Disconnected;
         for address in &addresses {
             let opening = async { self.handshake(self.connect(address).await?, address).await };
-            match timeout(DIAL, opening).await.unwrap_or(Err(CloseReason::Unresponsive)) {
+            match timeout(DIAL, opening)
+                .await
+                .unwrap_or(Err(CloseReason::Unresponsive))
+            {
                 Ok(opened) => return Ok(opened),
                 Err(reason) => error = cannot_open(address, reason),
             }
@@ -123,9 +131,13 @@ impl Dialer {
 
     /// Takes the addresses of an `INFO`.
     pub(super) fn update_discovered(&self, json: &[u8]) {
-        let addresses = serde_json::from_slice::<ServerInfo>(json).unwrap_or_default().connect_urls;
+        let addresses = serde_json::from_slice::<ServerInfo>(json)
+            .unwrap_or_default()
+            .connect_urls;
         if !addresses.is_empty() {
-            let addresses = addresses.into_iter().filter(|address| !address.starts_with("unix:"));
+            let addresses = addresses
+                .into_iter()
+                .filter(|address| !address.starts_with("unix:"));
             *self.discovered.lock() = addresses.take(DISCOVERED_MAX).collect();
         }
     }
@@ -159,7 +171,9 @@ impl Dialer {
             _ => Some(Err(handshake_error("the server does not speak NATS"))),
         });
         let greeting = greeting.await??;
-        let info = serde_json::from_slice::<ServerInfo>(&greeting).ok().filter(|info| info.headers);
+        let info = serde_json::from_slice::<ServerInfo>(&greeting)
+            .ok()
+            .filter(|info| info.headers);
         let info =
             info.ok_or_else(|| handshake_error("the server does not speak NATS with headers"))?;
         let has_tls = matches!(self.env.net, Net::Layered(..));
@@ -175,7 +189,9 @@ impl Dialer {
             return Err(handshake_error("the server requires TLS; use Options::tls"));
         }
 
-        stream.write_all(format!("CONNECT {}\r\nPING\r\n", self.connect_json()).as_bytes()).await?;
+        stream
+            .write_all(format!("CONNECT {}\r\nPING\r\n", self.connect_json()).as_bytes())
+            .await?;
         stream.flush().await?;
         let accepted = read_until(&mut stream, &mut unread, 0, |op| match op {
             NatsOp::Pong => Some(Ok(())),
@@ -187,7 +203,11 @@ impl Dialer {
         if !has_tls {
             self.update_discovered(&greeting);
         }
-        Ok(OpenedStream { stream, unread, payload_max: info.max_payload })
+        Ok(OpenedStream {
+            stream,
+            unread,
+            payload_max: info.max_payload,
+        })
     }
 
     /// The JSON of the NATS `CONNECT` operation, with the credentials.

@@ -28,8 +28,16 @@ impl Feed {
     pub(crate) async fn open(bus: &Bus, filter: &str, group: Option<&str>) -> Result<Feed, Error> {
         let (sender, events) = mpsc::unbounded_channel();
         let backlog = Arc::<Backlog>::default();
-        let sink = Arc::new(Sink { events: sender, backlog: backlog.clone() });
-        let mut feed = Feed { bus: bus.clone(), sids: Vec::new(), events, backlog };
+        let sink = Arc::new(Sink {
+            events: sender,
+            backlog: backlog.clone(),
+        });
+        let mut feed = Feed {
+            bus: bus.clone(),
+            sids: Vec::new(),
+            events,
+            backlog,
+        };
         feed.subscribe(filter, group, sink).await?;
         Ok(feed)
     }
@@ -38,7 +46,10 @@ impl Feed {
     pub(crate) async fn add_if_allowed(&mut self, filter: &str) -> Result<(), Error> {
         let sink = {
             let state = self.bus.client().state.lock();
-            let first = self.sids.iter().find_map(|sid| state.subscriptions.get(sid));
+            let first = self
+                .sids
+                .iter()
+                .find_map(|sid| state.subscriptions.get(sid));
             first.ok_or(Error::Closed)?.sink.clone()
         };
         match self.subscribe(filter, None, sink).await {
@@ -56,16 +67,24 @@ impl Feed {
         sink: Arc<Sink>,
     ) -> Result<(), Error> {
         check_name(filter, subjects::is_valid_filter)?;
-        group.map_or(Ok(()), |group| check_name(group, subjects::is_valid_subject))?;
-        let subscription =
-            Subscription { filter: filter.to_owned(), group: group.map(str::to_owned), sink };
-        let sent = self.bus.client().write_when_ready(self.bus.timeout, |state, send_buffer| {
-            let sid = state.new_id();
-            send_buffer.put_line(&subscription.sub_command(sid));
-            state.subscriptions.insert(sid, subscription);
-            self.sids.push(sid);
-            Ok(state.ping(send_buffer, Some(sid)))
-        });
+        group.map_or(Ok(()), |group| {
+            check_name(group, subjects::is_valid_subject)
+        })?;
+        let subscription = Subscription {
+            filter: filter.to_owned(),
+            group: group.map(str::to_owned),
+            sink,
+        };
+        let sent = self
+            .bus
+            .client()
+            .write_when_ready(self.bus.timeout, |state, send_buffer| {
+                let sid = state.new_id();
+                send_buffer.put_line(&subscription.sub_command(sid));
+                state.subscriptions.insert(sid, subscription);
+                self.sids.push(sid);
+                Ok(state.ping(send_buffer, Some(sid)))
+            });
         await_response(self.bus.timeout, sent.await?).await
     }
 
@@ -81,7 +100,9 @@ impl Feed {
         let event = self.events.recv().await?;
         if let Event::Message(message) = &event {
             // This frees the bytes that were counted against the queue's limit on delivery.
-            self.backlog.bytes.fetch_sub(ENTRY_BYTES + message.view().size(), Relaxed);
+            self.backlog
+                .bytes
+                .fetch_sub(ENTRY_BYTES + message.view().size(), Relaxed);
         }
         Some(event)
     }
@@ -91,7 +112,9 @@ impl Feed {
         let client = self.bus.client();
         let send_buffer = client.state.lock().send_buffer.clone();
         if let Some(send_buffer) = send_buffer {
-            self.sids.iter().for_each(|sid| send_buffer.put_line(&format!("UNSUB {sid}")));
+            self.sids
+                .iter()
+                .for_each(|sid| send_buffer.put_line(&format!("UNSUB {sid}")));
             let _ = client.round_trip(self.bus.timeout).await;
         }
         self.unsubscribe();

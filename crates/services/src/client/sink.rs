@@ -40,8 +40,13 @@ impl Sink {
             self.backlog.dropped.fetch_add(1, Relaxed);
             return;
         }
-        self.backlog.take_lag_event().into_iter().for_each(|lag_event| self.send_event(lag_event));
-        self.backlog.bytes.fetch_add(ENTRY_BYTES + message.size(), Relaxed);
+        self.backlog
+            .take_lag_event()
+            .into_iter()
+            .for_each(|lag_event| self.send_event(lag_event));
+        self.backlog
+            .bytes
+            .fetch_add(ENTRY_BYTES + message.size(), Relaxed);
         self.send_event(Event::Message(message.to_owned_message()));
     }
 

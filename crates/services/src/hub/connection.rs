@@ -29,14 +29,31 @@ pub(super) async fn serve(shared: Arc<HubShared>, stream: Stream) {
     });
     send_buffer.put_line(&format!("INFO {info}"));
 
-    let id = shared.state.lock().routes.add_connection(send_buffer.clone());
-    let connection = Connection { shared, id, send_buffer, is_verbose: AtomicBool::new(false) };
-    match wire::run_connection(stream, BytesMut::new(), &connection.send_buffer, &connection).await
+    let id = shared
+        .state
+        .lock()
+        .routes
+        .add_connection(send_buffer.clone());
+    let connection = Connection {
+        shared,
+        id,
+        send_buffer,
+        is_verbose: AtomicBool::new(false),
+    };
+    match wire::run_connection(
+        stream,
+        BytesMut::new(),
+        &connection.send_buffer,
+        &connection,
+    )
+    .await
     {
         CloseReason::Closed | CloseReason::Io(_) => {}
         close_reason => tracing::warn!(reason = %close_reason, "the hub has ended a connection"),
     }
-    connection.shared.with_state(|state| state.remove_connection(id));
+    connection
+        .shared
+        .with_state(|state| state.remove_connection(id));
 }
 
 impl Connection {
@@ -67,7 +84,8 @@ impl ProtocolHandler for Connection {
             NatsOp::Connect(json) => {
                 let capabilities: ClientCapabilities = serde_json::from_slice(json)
                     .map_err(|_| NatsProtocolError::UnknownOperation)?;
-                self.is_verbose.store(capabilities.verbose, Ordering::Relaxed);
+                self.is_verbose
+                    .store(capabilities.verbose, Ordering::Relaxed);
                 shared.with_state(|state| state.routes.set_capabilities(*id, capabilities));
             }
             NatsOp::Ping => {

@@ -53,7 +53,8 @@ impl HubState {
         while let Some(effect) = effects.pop_front() {
             match effect {
                 Effect::Reply(reply) => {
-                    self.routes.reply(&reply.subject, &reply.headers, &reply.payload);
+                    self.routes
+                        .reply(&reply.subject, &reply.headers, &reply.payload);
                 }
                 Effect::Notice(worker, notice) => {
                     self.routes.notify(Some(worker.id), &notice.view());
@@ -67,7 +68,13 @@ impl HubState {
                     let reply = &format!("{CALL_RESULT_PREFIX}{ticket}");
                     match route {
                         Some(route) => {
-                            self.routes.deliver(route, &Message { reply, ..call.view() });
+                            self.routes.deliver(
+                                route,
+                                &Message {
+                                    reply,
+                                    ..call.view()
+                                },
+                            );
                         }
                         // The worker has no subscription for the call. Telling the state machine may cause further effects.
                         None => effects.extend(self.collect_effects(|shard, turn| {
@@ -90,11 +97,16 @@ impl HubState {
             // There is one server and no election, so the epoch never changes.
             leader_epoch: 0,
             limits: ACTORS,
-            registry: &HubWorld { services: &self.services, table: &self.routes },
+            registry: &HubWorld {
+                services: &self.services,
+                table: &self.routes,
+            },
             effects: Effects::default(),
         };
         change(&mut self.actors, &mut turn);
-        turn.effects.immediate.append(&mut turn.effects.after_commit);
+        turn.effects
+            .immediate
+            .append(&mut turn.effects.after_commit);
         turn.effects.immediate
     }
 }
@@ -114,7 +126,10 @@ impl ServiceRegistry for HubWorld<'_> {
         current: Option<Peer>,
         suspect: Option<Peer>,
     ) -> Option<Peer> {
-        let workers = self.table.workers(subject).map(|route| peer(route.connection));
+        let workers = self
+            .table
+            .workers(subject)
+            .map(|route| peer(route.connection));
         // `false` sorts first: prefer the current worker, and then any that is not the suspect.
         workers.min_by_key(|worker| (Some(*worker) != current, Some(*worker) == suspect))
     }

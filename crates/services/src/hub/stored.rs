@@ -47,7 +47,15 @@ impl Topics {
                 .with_matching(event.headers, |name| !headers::is_reserved(name))
                 .finish();
             // In a queue group, each subject goes to one member.
-            table.broadcast(None, &Message { reply: "", headers, ..*event }, hash(event.subject));
+            table.broadcast(
+                None,
+                &Message {
+                    reply: "",
+                    headers,
+                    ..*event
+                },
+                hash(event.subject),
+            );
         }
 
         if !event.reply.is_empty() {
@@ -66,7 +74,9 @@ impl Topic {
             self.ids.push_back(id);
         }
         if self.ids.len() > EVENT_IDS_MAX {
-            self.ids.pop_front().map(|oldest_id| self.offsets.remove(&oldest_id));
+            self.ids
+                .pop_front()
+                .map(|oldest_id| self.offsets.remove(&oldest_id));
         }
         self.end_offset += 1;
         self.end_offset - 1

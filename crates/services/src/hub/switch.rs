@@ -49,7 +49,9 @@ impl HubState {
     pub(super) fn publish(&mut self, from: u64, message: &Message<'_>) {
         let Message { subject, reply, .. } = *message;
         if let Some(tick_id) = subject.strip_prefix(TICK_REPLY_PREFIX) {
-            return self.timers.handle_reply(from, tick_id, message, &mut self.routes);
+            return self
+                .timers
+                .handle_reply(from, tick_id, message, &mut self.routes);
         }
         if let Some(ticket) = subject.strip_prefix(CALL_RESULT_PREFIX) {
             return self.handle_actor_reply(from, ticket, message);
@@ -59,10 +61,15 @@ impl HubState {
                 .declare(message.payload)
                 .err()
                 .map(|reason| headers::error_block(400, &reason));
-            return self.routes.reply(reply, &error_headers.unwrap_or_default(), &[]);
+            return self
+                .routes
+                .reply(reply, &error_headers.unwrap_or_default(), &[]);
         }
 
-        let message = &Message { headers: &headers::without_reserved(message.headers), ..*message };
+        let message = &Message {
+            headers: &headers::without_reserved(message.headers),
+            ..*message
+        };
         // A client must not forge the server's notices, or direct a reply at a pending actor call.
         let is_valid = subjects::is_valid_subject(subject)
             && !subject.starts_with(ACTOR_NOTICE_PREFIX)
@@ -77,7 +84,9 @@ impl HubState {
     /// An undeclared subject is plain NATS. `Keyed` calls an actor, and `Bound` appends to a topic. `Timed` is a value that a worker computes at intervals: a request goes to a worker, and any other message to the subscribers.
     fn route(&mut self, from: u64, message: &Message<'_>) -> bool {
         match self.services.find_covering(message.subject) {
-            None => self.routes.broadcast(Some(from), message, self.routes.next_member_seed()),
+            None => self
+                .routes
+                .broadcast(Some(from), message, self.routes.next_member_seed()),
             Some((pattern, Mode::Keyed(keyed))) => {
                 self.call_actor(from, &pattern.clone(), keyed.per, message)
             }
@@ -95,8 +104,16 @@ impl HubState {
                 };
                 let header_block =
                     HeaderBlockBuilder::default().with(headers::PRINCIPAL, PRINCIPAL);
-                let headers = &header_block.with_matching(message.headers, |_| true).finish();
-                self.routes.deliver(worker, &Message { headers, ..*message });
+                let headers = &header_block
+                    .with_matching(message.headers, |_| true)
+                    .finish();
+                self.routes.deliver(
+                    worker,
+                    &Message {
+                        headers,
+                        ..*message
+                    },
+                );
                 true
             }
         }
@@ -118,7 +135,8 @@ impl HubState {
             && self.is_timed(filter)
         {
             let has_joined =
-                self.timers.add_subscriber(filter, Some(route), self.now_ms(), &mut self.routes);
+                self.timers
+                    .add_subscriber(filter, Some(route), self.now_ms(), &mut self.routes);
             if !has_joined {
                 // A limit of 0 messages unsubscribes at once.
                 self.routes.unsubscribe(connection, sid, 0);
@@ -130,7 +148,8 @@ impl HubState {
 
     pub(super) fn remove_connection(&mut self, connection: u64) {
         self.routes.remove_connection(connection);
-        self.timers.fail_ticks_of_worker(connection, &mut self.routes);
+        self.timers
+            .fail_ticks_of_worker(connection, &mut self.routes);
         self.update_actors(|shard, turn| {
             shard.handle_disconnects(|candidate| candidate == peer(connection), turn);
         });
@@ -145,26 +164,37 @@ impl HubState {
         self.services.set(&pattern, Some(mode));
 
         // Subscribers may have come before the declaration.
-        for filter in if is_new { self.routes.ungrouped_filters(&pattern) } else { Vec::new() } {
+        for filter in if is_new {
+            self.routes.ungrouped_filters(&pattern)
+        } else {
+            Vec::new()
+        } {
             if self.is_timed(&filter) {
-                self.timers.add_subscriber(&filter, None, self.now_ms(), &mut self.routes);
+                self.timers
+                    .add_subscriber(&filter, None, self.now_ms(), &mut self.routes);
             }
         }
         Ok(())
     }
 
     fn is_timed(&self, filter: &str) -> bool {
-        matches!(self.services.find_covering(filter), Some((_, Mode::Timed { .. })))
-            && subjects::is_valid_subject(filter)
+        matches!(
+            self.services.find_covering(filter),
+            Some((_, Mode::Timed { .. }))
+        ) && subjects::is_valid_subject(filter)
     }
 
     /// Runs the actor timeouts and timed pushes that are due. Returns the pause until the next tick.
     pub(super) fn tick(&mut self) -> Duration {
         self.update_actors(ActorShard::tick);
-        self.timers.tick(self.now_ms(), &self.services, &mut self.routes);
+        self.timers
+            .tick(self.now_ms(), &self.services, &mut self.routes);
         self.next_tick_ms = self.next_due_ms();
         Duration::from_millis(
-            self.next_tick_ms.saturating_sub(self.now_ms()).try_into().unwrap_or(0),
+            self.next_tick_ms
+                .saturating_sub(self.now_ms())
+                .try_into()
+                .unwrap_or(0),
         )
     }
 
@@ -183,10 +213,18 @@ impl HubState {
             .actors
             .next_tick_delay_ms(now_ms, self.clock.wall_ms())
             .map(|delay_ms| now_ms + delay_ms);
-        actors_ms.into_iter().chain(self.timers.due_ms()).min().unwrap_or(i64::MAX)
+        actors_ms
+            .into_iter()
+            .chain(self.timers.due_ms())
+            .min()
+            .unwrap_or(i64::MAX)
     }
 
     pub(super) fn now_ms(&self) -> i64 {
-        self.clock.monotonic().as_millis().try_into().unwrap_or(i64::MAX)
+        self.clock
+            .monotonic()
+            .as_millis()
+            .try_into()
+            .unwrap_or(i64::MAX)
     }
 }

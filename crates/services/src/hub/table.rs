@@ -90,12 +90,15 @@ impl RoutingTable {
             .remove(&connection)
             .map(|connection| connection.sids)
             .unwrap_or_default();
-        sids.into_values().for_each(|id| self.remove_subscription(id));
+        sids.into_values()
+            .for_each(|id| self.remove_subscription(id));
     }
 
     /// Ends each connection after its unsent bytes. Returns whether all have left.
     pub(super) fn close_all(&self) -> bool {
-        self.connections.values().for_each(|connection| connection.send_buffer.close());
+        self.connections
+            .values()
+            .for_each(|connection| connection.send_buffer.close());
         self.connections.is_empty()
     }
 
@@ -129,7 +132,10 @@ impl RoutingTable {
 
         self.subscription_bytes += subscription.size();
         self.last_id += 1;
-        let route = Route { id: self.last_id, connection };
+        let route = Route {
+            id: self.last_id,
+            connection,
+        };
         owner.sids.insert(sid.into(), route.id);
         // The router identifies each subscription as a peer, by its id.
         self.router.insert(filter, group, peer(route.id), route);
@@ -139,8 +145,10 @@ impl RoutingTable {
 
     /// Handles the NATS `UNSUB` of the subscription `sid`. It ends once it has delivered `max` messages in total, or at once if it already has.
     pub(super) fn unsubscribe(&mut self, connection: u64, sid: &[u8], max: u64) {
-        let Some(&id) =
-            self.connections.get(&connection).and_then(|connection| connection.sids.get(sid))
+        let Some(&id) = self
+            .connections
+            .get(&connection)
+            .and_then(|connection| connection.sids.get(sid))
         else {
             return;
         };
@@ -151,9 +159,15 @@ impl RoutingTable {
     }
 
     fn remove_subscription(&mut self, id: u64) {
-        let Some(subscription) = self.subscriptions.remove(&id) else { return };
+        let Some(subscription) = self.subscriptions.remove(&id) else {
+            return;
+        };
         self.subscription_bytes -= subscription.size();
-        self.router.remove(&subscription.filter, subscription.group.as_deref(), peer(id));
+        self.router.remove(
+            &subscription.filter,
+            subscription.group.as_deref(),
+            peer(id),
+        );
         self.connections
             .get_mut(&subscription.connection)
             .map(|connection| connection.sids.remove(&subscription.sid));
@@ -161,7 +175,10 @@ impl RoutingTable {
 
     /// The filters within a pattern that have a subscriber outside of a group.
     pub(super) fn ungrouped_filters(&self, pattern: &str) -> Vec<Box<str>> {
-        let plain = self.subscriptions.values().filter(|subscription| subscription.group.is_none());
+        let plain = self
+            .subscriptions
+            .values()
+            .filter(|subscription| subscription.group.is_none());
         plain
             .filter(|subscription| subjects::covers(pattern, &subscription.filter))
             .map(|subscription| subscription.filter.clone())
@@ -175,7 +192,10 @@ impl RoutingTable {
 
     /// The members of all queue groups of a subject. Each call begins with another member.
     pub(super) fn workers(&self, subject: &str) -> impl Iterator<Item = Route> {
-        self.router.select(subject).members(None, None, self.next_member_seed()).copied()
+        self.router
+            .select(subject)
+            .members(None, None, self.next_member_seed())
+            .copied()
     }
 
     /// Sends a message to all subscribers outside of queue groups, and to the member of each queue group that `member_seed` chooses. Skips the connection `from` if it has turned echo off. Returns whether anybody got it.
@@ -195,12 +215,21 @@ impl RoutingTable {
         let selection = self.router.select(message.subject);
         let members = selection.queue_groups().into_iter();
         let members = members.filter_map(|group| {
-            selection.members(Some(group), None, member_seed).find(is_eligible)
+            selection
+                .members(Some(group), None, member_seed)
+                .find(is_eligible)
         });
-        let routes =
-            Vec::from_iter(selection.ungrouped().filter(is_eligible).chain(members).copied());
+        let routes = Vec::from_iter(
+            selection
+                .ungrouped()
+                .filter(is_eligible)
+                .chain(members)
+                .copied(),
+        );
         drop(selection);
-        routes.iter().for_each(|route| self.deliver(*route, message));
+        routes
+            .iter()
+            .for_each(|route| self.deliver(*route, message));
         !routes.is_empty()
     }
 
@@ -208,13 +237,24 @@ impl RoutingTable {
     pub(super) fn notify(&mut self, connection: Option<u64>, message: &Message<'_>) {
         let mut routes = Vec::from_iter(self.router.select(message.subject).ungrouped().copied());
         routes.retain(|route| connection.is_none_or(|id| id == route.connection));
-        routes.into_iter().for_each(|route| self.deliver(route, message));
+        routes
+            .into_iter()
+            .for_each(|route| self.deliver(route, message));
     }
 
     /// Sends the hub's own reply to a request, if that wants one.
     pub(super) fn reply(&mut self, subject: &str, headers: &[u8], payload: &[u8]) {
         if subjects::is_valid_subject(subject) {
-            self.broadcast(None, &Message { subject, reply: "", headers, payload }, 0);
+            self.broadcast(
+                None,
+                &Message {
+                    subject,
+                    reply: "",
+                    headers,
+                    payload,
+                },
+                0,
+            );
         }
     }
 
@@ -227,7 +267,14 @@ impl RoutingTable {
                 .is_some_and(|connection| connection.capabilities.no_responders)
         {
             let headers = subjects::headers::NO_RESPONDERS;
-            self.notify(Some(connection), &Message { subject, headers, ..Message::default() });
+            self.notify(
+                Some(connection),
+                &Message {
+                    subject,
+                    headers,
+                    ..Message::default()
+                },
+            );
         }
     }
 
@@ -240,8 +287,15 @@ impl RoutingTable {
             return;
         };
 
-        let headers = if connection.capabilities.headers { message.headers } else { &[] };
-        let message = Message { headers, ..*message };
+        let headers = if connection.capabilities.headers {
+            message.headers
+        } else {
+            &[]
+        };
+        let message = Message {
+            headers,
+            ..*message
+        };
         connection
             .send_buffer
             .put(|out| codec::put_message(out, Some(&subscription.sid), &message));

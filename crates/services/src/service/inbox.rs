@@ -29,13 +29,23 @@ impl WorkerInbox {
     ) -> Result<(WorkerInbox, oneshot::Sender<()>), Error> {
         let mut feed = Feed::open(bus, filter, Some(bus.group())).await?;
         let service_info = Arc::new(ServiceInfo::new(bus, filter));
-        for filter in
-            notice_subject.map(str::to_owned).into_iter().chain(service_info.discovery_filters())
+        for filter in notice_subject
+            .map(str::to_owned)
+            .into_iter()
+            .chain(service_info.discovery_filters())
         {
             feed.add_if_allowed(&filter).await?;
         }
         let (sender, stop) = oneshot::channel();
-        Ok((WorkerInbox { feed, service_info, stop: Some(stop), is_drained: false }, sender))
+        Ok((
+            WorkerInbox {
+                feed,
+                service_info,
+                stop: Some(stop),
+                is_drained: false,
+            },
+            sender,
+        ))
     }
 
     /// Returns the worker's next call, notice or loss of the connection, and replies to NATS service discovery (`$SRV`) meanwhile. Once the service stops, it unsubscribes, and returns `None` after the calls that were on their way.

@@ -34,12 +34,18 @@ impl ServiceInfo {
     /// Describes a service that starts now. Its name is made of the words in `filter`, joined by hyphens.
     pub(super) fn new(bus: &Bus, filter: &str) -> ServiceInfo {
         let words = filter.split(|symbol: char| !symbol.is_ascii_alphanumeric() && symbol != '_');
-        let name =
-            format!("{:.128}", Vec::from_iter(words.filter(|word| !word.is_empty())).join("-"));
+        let name = format!(
+            "{:.128}",
+            Vec::from_iter(words.filter(|word| !word.is_empty())).join("-")
+        );
         ServiceInfo {
             bus: bus.clone(),
             filter: filter.to_owned(),
-            name: if name.is_empty() { "service".to_owned() } else { name },
+            name: if name.is_empty() {
+                "service".to_owned()
+            } else {
+                name
+            },
             id: random_name(bus.env()),
             started: jiff::Timestamp::from_millisecond(bus.env().clock.wall_ms())
                 .unwrap_or_default(),
@@ -50,7 +56,11 @@ impl ServiceInfo {
     /// The subjects of discovery requests to all services, to those of this name, and to this worker.
     pub(super) fn discovery_filters(&self) -> [String; 3] {
         let ServiceInfo { name, id, .. } = self;
-        ["$SRV.*".to_owned(), format!("$SRV.*.{name}"), format!("$SRV.*.{name}.{id}")]
+        [
+            "$SRV.*".to_owned(),
+            format!("$SRV.*.{name}"),
+            format!("$SRV.*.{name}.{id}"),
+        ]
     }
 
     pub(crate) fn now(&self) -> Duration {
@@ -69,10 +79,23 @@ impl ServiceInfo {
     }
 
     pub(super) async fn reply_to_discovery(&self, request: &OwnedMessage) {
-        if let Some(reply) = request.subject.split('.').nth(1).and_then(|verb| self.describe(verb))
+        if let Some(reply) = request
+            .subject
+            .split('.')
+            .nth(1)
+            .and_then(|verb| self.describe(verb))
         {
-            let outcome = Ok((HeaderBlockBuilder::default(), reply.to_string().into_bytes()));
-            send_reply(&self.bus, &request.reply, outcome, HeaderBlockBuilder::default()).await;
+            let outcome = Ok((
+                HeaderBlockBuilder::default(),
+                reply.to_string().into_bytes(),
+            ));
+            send_reply(
+                &self.bus,
+                &request.reply,
+                outcome,
+                HeaderBlockBuilder::default(),
+            )
+            .await;
         }
     }
 

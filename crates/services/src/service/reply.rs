@@ -37,7 +37,12 @@ pub(crate) async fn send_reply(
     }
 
     let send = async |header_block: HeaderBlockBuilder, payload: &[u8]| {
-        let message = Message { subject, reply: "", headers: &header_block.finish(), payload };
+        let message = Message {
+            subject,
+            reply: "",
+            headers: &header_block.finish(),
+            payload,
+        };
         bus.client().publish(message, bus.timeout).await
     };
     let failure = match outcome {
@@ -48,6 +53,11 @@ pub(crate) async fn send_reply(
         },
         Err(failure) => failure,
     };
-    let _ =
-        send(failure.to_headers().with_matching(&failure_headers.finish(), |_| true), &[]).await;
+    let _ = send(
+        failure
+            .to_headers()
+            .with_matching(&failure_headers.finish(), |_| true),
+        &[],
+    )
+    .await;
 }

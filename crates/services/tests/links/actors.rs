@@ -77,7 +77,10 @@ impl<P: Pattern> Actor for Probe<P> {
             Order::StartTimer => turn.activation.start_timer("tick", ms(5)),
             Order::Relay(subjects) => {
                 if let Some((next, rest)) = subjects.split_first() {
-                    turn.activation.bus().request::<u32>(next, &Order::Relay(rest.into())).await?;
+                    turn.activation
+                        .bus()
+                        .request::<u32>(next, &Order::Relay(rest.into()))
+                        .await?;
                 }
             }
             Order::Deactivate => turn.deactivate(),
@@ -97,9 +100,13 @@ impl<P: Pattern> Actor for Probe<P> {
 
 async fn host<P: Pattern>(bus: &Bus, diary: &Diary) -> Service {
     let diary = diary.clone();
-    bus.host(move |_| Probe::<P> { diary: diary.clone(), calls: 0, pattern: PhantomData })
-        .await
-        .unwrap()
+    bus.host(move |_| Probe::<P> {
+        diary: diary.clone(),
+        calls: 0,
+        pattern: PhantomData,
+    })
+    .await
+    .unwrap()
 }
 
 async fn start<P: Pattern>(bus: &Bus, options: Keyed) -> (Service, Diary) {
@@ -117,22 +124,36 @@ pub async fn calls_of_one_key_keep_their_order(bus: Bus) {
     }
     assert_eq!(ada.call(&Order::Count).await, Ok(101));
     assert_eq!(diary.entries()[1..], entries);
-    assert_eq!(bus.actor::<Probe<Ordered>>("bob").call(&Order::Count).await, Ok(1));
+    assert_eq!(
+        bus.actor::<Probe<Ordered>>("bob").call(&Order::Count).await,
+        Ok(1)
+    );
 }
 
 pub async fn different_keys_run_at_once(bus: Bus) {
     let (host, diary) = start::<Parallel>(&bus, Keyed::default()).await;
     let meet = async |key: u32| {
-        bus.actor::<Probe<Parallel>>(&key.to_string()).call(&Order::Meet(50)).await
+        bus.actor::<Probe<Parallel>>(&key.to_string())
+            .call(&Order::Meet(50))
+            .await
     };
     assert_eq!(join_all((0..50).map(meet)).await, vec![Ok(1); 50]);
     host.stop().await;
-    assert_eq!((diary.count("activated"), diary.count("deactivated")), (50, 50));
+    assert_eq!(
+        (diary.count("activated"), diary.count("deactivated")),
+        (50, 50)
+    );
 }
 
 pub async fn a_serial_service_never_overlaps(bus: Bus) {
-    let (_first, diary) =
-        start::<Serial>(&bus, Keyed { per: Per::Service, ..Keyed::default() }).await;
+    let (_first, diary) = start::<Serial>(
+        &bus,
+        Keyed {
+            per: Per::Service,
+            ..Keyed::default()
+        },
+    )
+    .await;
     let other = bus.connect_again().await.unwrap();
     let _second = host::<Serial>(&other, &diary).await;
     let callers = [bus.sole_actor::<Probe<Serial>>(), other.sole_actor()];
@@ -146,12 +167,25 @@ pub async fn a_serial_service_never_overlaps(bus: Bus) {
 }
 
 pub async fn a_session_ends_with_its_connection(bus: Bus) {
-    let (_host, diary) =
-        start::<Session>(&bus, Keyed { per: Per::Session, ..Keyed::default() }).await;
+    let (_host, diary) = start::<Session>(
+        &bus,
+        Keyed {
+            per: Per::Session,
+            ..Keyed::default()
+        },
+    )
+    .await;
     let guest = bus.connect_again().await.unwrap();
-    let count =
-        async |bus: &Bus| bus.sole_actor::<Probe<Session>>().call(&Order::Count).await.unwrap();
-    assert_eq!([count(&guest).await, count(&guest).await, count(&bus).await], [1, 2, 1]);
+    let count = async |bus: &Bus| {
+        bus.sole_actor::<Probe<Session>>()
+            .call(&Order::Count)
+            .await
+            .unwrap()
+    };
+    assert_eq!(
+        [count(&guest).await, count(&guest).await, count(&bus).await],
+        [1, 2, 1]
+    );
     guest.close().await;
     diary.wait_for("deactivated", 1).await;
     assert_eq!(count(&bus).await, 2, "the other session goes on");
@@ -160,10 +194,23 @@ pub async fn a_session_ends_with_its_connection(bus: Bus) {
 pub async fn an_idle_actor_is_deactivated(bus: Bus) {
     // The notices of two types share a connection.
     let (_neighbour, untouched) = start::<Neighbour>(&bus, Keyed::default()).await;
-    let (_host, diary) = start::<Idle>(&bus, Keyed { idle_ms: 20, ..Keyed::default() }).await;
-    bus.actor::<Probe<Neighbour>>("ada").call(&Order::Count).await.unwrap();
+    let (_host, diary) = start::<Idle>(
+        &bus,
+        Keyed {
+            idle_ms: 20,
+            ..Keyed::default()
+        },
+    )
+    .await;
+    bus.actor::<Probe<Neighbour>>("ada")
+        .call(&Order::Count)
+        .await
+        .unwrap();
     for life in 1..=2 {
-        assert_eq!(bus.actor::<Probe<Idle>>("ada").call(&Order::Count).await, Ok(1));
+        assert_eq!(
+            bus.actor::<Probe<Idle>>("ada").call(&Order::Count).await,
+            Ok(1)
+        );
         diary.wait_for("deactivated", life).await;
     }
     assert_eq!(diary.entries(), ["activated", "deactivated"].repeat(2));
@@ -196,9 +243,19 @@ pub async fn a_cycle_is_refused(bus: Bus) {
         bus.actor::<Probe<Cycle>>("a").call(&order).await
     };
     assert_eq!(code(relay(&["cycle.a"]).await), 508, "it calls itself");
-    assert_eq!(code(relay(&["cycle.b", "cycle.c", "cycle.a"]).await), 508, "through actors");
-    assert_eq!(code(relay(&[via, "cycle.a"]).await), 508, "through a service");
-    relay(&["cycle.b", via, "cycle.c"]).await.expect("a chain is no cycle");
+    assert_eq!(
+        code(relay(&["cycle.b", "cycle.c", "cycle.a"]).await),
+        508,
+        "through actors"
+    );
+    assert_eq!(
+        code(relay(&[via, "cycle.a"]).await),
+        508,
+        "through a service"
+    );
+    relay(&["cycle.b", via, "cycle.c"])
+        .await
+        .expect("a chain is no cycle");
 }
 
 pub async fn an_actor_moves_when_its_worker_is_lost(bus: Bus) {
@@ -224,23 +281,39 @@ pub async fn a_panic_ends_the_activation(bus: Bus) {
     let ada = bus.actor::<Probe<Panic>>("ada");
     assert_eq!(code(ada.call(&Order::Panic).await), 500);
     assert_eq!(ada.call(&Order::Count).await, Ok(1), "a new instance");
-    assert_eq!(code(bus.actor::<Probe<Panic>>("unfit").call(&Order::Count).await), 412);
+    assert_eq!(
+        code(bus.actor::<Probe<Panic>>("unfit").call(&Order::Count).await),
+        412
+    );
     assert_eq!(diary.entries(), ["activated"; 2]);
 }
 
 pub async fn declarations_are_checked(bus: Bus) {
     let _host = host::<Undeclared>(&bus, &Diary::default()).await;
     let ada = bus.actor::<Probe<Undeclared>>("ada");
-    assert_eq!(code(ada.call(&Order::Count).await), 500, "the pattern is not declared");
+    assert_eq!(
+        code(ada.call(&Order::Count).await),
+        500,
+        "the pattern is not declared"
+    );
 
     let declare = async |pattern| bus.declare(pattern, Mode::Keyed(Keyed::default())).await;
-    assert_eq!((declare("undeclared.*").await, declare("undeclared.*").await), (Ok(()), Ok(())));
+    assert_eq!(
+        (declare("undeclared.*").await, declare("undeclared.*").await),
+        (Ok(()), Ok(()))
+    );
     assert_eq!(ada.call(&Order::Count).await, Ok(1));
 
     let refused = declare("*.x").await;
     assert!(matches!(refused, Err(Error::Service(_))), "{refused:?}");
     for key in ["", "a.b", "*", "a b"] {
-        let refused = bus.actor::<Probe<Undeclared>>(key).call(&Order::Count).await;
-        assert!(matches!(refused, Err(Error::InvalidName(_))), "{key:?}: {refused:?}");
+        let refused = bus
+            .actor::<Probe<Undeclared>>(key)
+            .call(&Order::Count)
+            .await;
+        assert!(
+            matches!(refused, Err(Error::InvalidName(_))),
+            "{key:?}: {refused:?}"
+        );
     }
 }

@@ -51,13 +51,21 @@ impl<P: Pattern> Actor for Account<P> {
                 turn.deactivate();
             }
         }
-        if turn.state < 0 { Err(Failure::new(409, "overdrawn")) } else { Ok(turn.state) }
+        if turn.state < 0 {
+            Err(Failure::new(409, "overdrawn"))
+        } else {
+            Ok(turn.state)
+        }
     }
 
     async fn remind(&mut self, name: &str, turn: &mut Turn<'_, i64>) -> Result<(), Failure> {
         turn.state += 100;
         self.0.note(name);
-        if self.0.count(name) == 1 { Err(Failure::new(500, "not yet")) } else { Ok(()) }
+        if self.0.count(name) == 1 {
+            Err(Failure::new(500, "not yet"))
+        } else {
+            Ok(())
+        }
     }
 
     async fn deactivate(self, _: &Activation) {
@@ -66,11 +74,18 @@ impl<P: Pattern> Actor for Account<P> {
 }
 
 async fn start<P: Pattern>(bus: &Bus, timeout_ms: u64) -> (Service, ActorRef<Account<P>>, Diary) {
-    let options = Keyed { is_durable: true, timeout_ms, ..Keyed::default() };
+    let options = Keyed {
+        is_durable: true,
+        timeout_ms,
+        ..Keyed::default()
+    };
     bus.declare(P::TEXT, Mode::Keyed(options)).await.unwrap();
     let diary = Diary::default();
     let shared = diary.clone();
-    let host = bus.host(move |_| Account::<P>(shared.clone(), PhantomData)).await.unwrap();
+    let host = bus
+        .host(move |_| Account::<P>(shared.clone(), PhantomData))
+        .await
+        .unwrap();
     (host, bus.actor("ada"), diary)
 }
 
@@ -84,7 +99,11 @@ pub async fn the_state_outlives_the_worker(bus: Bus) {
         tokio::join!(ada.call(&Order::Add(2)), start::<Lasting>(&other, 30_000));
     assert_eq!(balance, Ok(7));
     assert_eq!(ada.call(&Order::Add(-7)).await, Ok(0));
-    assert_eq!(ada.call(&Order::Add(1)).await, Ok(1), "after a return to the default state");
+    assert_eq!(
+        ada.call(&Order::Add(1)).await,
+        Ok(1),
+        "after a return to the default state"
+    );
 }
 
 pub async fn a_failure_changes_nothing(bus: Bus) {
@@ -97,16 +116,30 @@ pub async fn a_failure_changes_nothing(bus: Bus) {
 pub async fn a_repeated_id_runs_once(bus: Bus) {
     let (_host, ada, _) = start::<Repeated>(&bus, 30_000).await;
     for (id, balance) in [("first", 5), ("second", 10), ("first", 5), ("third", 15)] {
-        assert_eq!(ada.call_with_id(id, &Order::Add(5)).await, Ok(balance), "{id}");
+        assert_eq!(
+            ada.call_with_id(id, &Order::Add(5)).await,
+            Ok(balance),
+            "{id}"
+        );
     }
 }
 
 pub async fn a_call_that_hangs_is_repeated_in_a_new_epoch(bus: Bus) {
     let (_host, ada, diary) = start::<Hanging>(&bus, 500).await;
-    assert_eq!(ada.call(&Order::AddSlowly(5)).await, Ok(5), "one result is accepted");
+    assert_eq!(
+        ada.call(&Order::AddSlowly(5)).await,
+        Ok(5),
+        "one result is accepted"
+    );
     let entries = diary.entries();
-    assert_eq!(entries[1], "deactivated", "the old instance goes first: {entries:?}");
-    assert!(entries.iter().rfind(|it| *it != "deactivated") > entries.first(), "{entries:?}");
+    assert_eq!(
+        entries[1], "deactivated",
+        "the old instance goes first: {entries:?}"
+    );
+    assert!(
+        entries.iter().rfind(|it| *it != "deactivated") > entries.first(),
+        "{entries:?}"
+    );
 }
 
 pub async fn a_reminder_comes_until_it_succeeds(bus: Bus) {

@@ -82,7 +82,11 @@ async fn run_together(bus: &Bus, scenarios: &[(&str, Scenario)]) {
             Err(panic) => failures.push(format!("{name}: {panic}")),
         }
     }
-    assert!(failures.is_empty(), "these scenarios have failed:\n{}", failures.join("\n"));
+    assert!(
+        failures.is_empty(),
+        "these scenarios have failed:\n{}",
+        failures.join("\n")
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -105,8 +109,14 @@ async fn suite_over_a_unix_socket() {
 
 #[test]
 fn suite_through_an_embedded_broker() {
-    let broker = walser::Options::temporary().set("nats.listeners", "127.0.0.1:0").start().unwrap();
-    let address = broker.nats().expect("the broker does not listen for NATS").to_string();
+    let broker = walser::Options::temporary()
+        .set("nats.listeners", "127.0.0.1:0")
+        .start()
+        .unwrap();
+    let address = broker
+        .nats()
+        .expect("the broker does not listen for NATS")
+        .to_string();
     let suite = async { run_suite(Bus::connect(&address).await.unwrap()).await };
     tokio::runtime::Runtime::new().unwrap().block_on(suite);
     broker.stop().unwrap();

@@ -20,8 +20,14 @@ pub async fn all_subscribers_get_a_message_in_order(bus: Bus) {
 
 pub async fn one_member_of_a_group_gets_a_message(bus: Bus) {
     let other = bus.connect_again().await.unwrap();
-    let mut first = bus.subscribe_in_group::<u32>("jobs", "pullers").await.unwrap();
-    let mut second = other.subscribe_in_group::<u32>("jobs", "pullers").await.unwrap();
+    let mut first = bus
+        .subscribe_in_group::<u32>("jobs", "pullers")
+        .await
+        .unwrap();
+    let mut second = other
+        .subscribe_in_group::<u32>("jobs", "pullers")
+        .await
+        .unwrap();
     for number in 0..200 {
         bus.publish("jobs", &number).await.unwrap();
     }
@@ -34,7 +40,10 @@ pub async fn one_member_of_a_group_gets_a_message(bus: Bus) {
         }
     }
 
-    assert!(shares.iter().all(|it| !it.is_empty()), "one member got all jobs");
+    assert!(
+        shares.iter().all(|it| !it.is_empty()),
+        "one member got all jobs"
+    );
     let mut all = shares.concat();
     all.sort_unstable();
     assert_eq!(all, Vec::from_iter(0..200), "each job goes to one member");
@@ -53,13 +62,25 @@ pub async fn a_subscription_goes_on_after_a_wrong_payload(bus: Bus) {
 
 pub async fn invalid_messages_are_not_sent(bus: Bus) {
     for subject in ["", "a b", "a..b", "a.*", "a\r\nPING", &"a".repeat(4_000)] {
-        assert_eq!(bus.publish(subject, &()).await, Err(Error::InvalidName(subject.to_owned())));
+        assert_eq!(
+            bus.publish(subject, &()).await,
+            Err(Error::InvalidName(subject.to_owned()))
+        );
     }
     for (filter, group) in [("a.>.b", "q"), ("a", "two words")] {
         let refused = bus.subscribe_in_group::<()>(filter, group).await;
-        assert!(matches!(refused, Err(Error::InvalidName(_))), "{filter} {group}: {refused:?}");
+        assert!(
+            matches!(refused, Err(Error::InvalidName(_))),
+            "{filter} {group}: {refused:?}"
+        );
     }
     let large = bus.publish("large", &"x".repeat(1 << 20)).await;
-    assert_eq!(large, Err(Error::TooLarge { bytes: (1 << 20) + 2, bytes_max: 1 << 20 }));
+    assert_eq!(
+        large,
+        Err(Error::TooLarge {
+            bytes: (1 << 20) + 2,
+            bytes_max: 1 << 20
+        })
+    );
     bus.flush().await.unwrap();
 }

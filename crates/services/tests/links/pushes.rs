@@ -23,17 +23,33 @@ async fn counting(
 }
 
 pub async fn subscribers_share_one_computation(bus: Bus) {
-    bus.declare("price.*", Mode::Timed { every_ms: 20, mutes_empty: false }).await.unwrap();
+    bus.declare(
+        "price.*",
+        Mode::Timed {
+            every_ms: 20,
+            mutes_empty: false,
+        },
+    )
+    .await
+    .unwrap();
     let worker = bus.connect_again().await.unwrap();
     let (_service, calls) = counting(&worker, "price.*", |it| Ok(Some(it))).await;
-    assert_eq!(bus.request("price.gold", &()).await, Ok(1), "no timer runs without a subscriber");
+    assert_eq!(
+        bus.request("price.gold", &()).await,
+        Ok(1),
+        "no timer runs without a subscriber"
+    );
 
     let subscribing = (0..100).map(|_| bus.subscribe::<u32>("price.gold"));
     let mut subscribers = try_join_all(subscribing).await.unwrap();
     for subscriber in &mut subscribers {
         let first = subscriber.next().await.unwrap().value;
         for later in first + 1..first + 4 {
-            assert_eq!(subscriber.next().await.unwrap().value, later, "each gets every result");
+            assert_eq!(
+                subscriber.next().await.unwrap().value,
+                later,
+                "each gets every result"
+            );
         }
     }
 
@@ -46,10 +62,21 @@ pub async fn subscribers_share_one_computation(bus: Bus) {
 }
 
 pub async fn errors_are_pushed_and_empty_results_muted(bus: Bus) {
-    bus.declare("alarm.*", Mode::Timed { every_ms: 10, mutes_empty: true }).await.unwrap();
+    bus.declare(
+        "alarm.*",
+        Mode::Timed {
+            every_ms: 10,
+            mutes_empty: true,
+        },
+    )
+    .await
+    .unwrap();
     let mut alarms = bus.subscribe::<u32>("alarm.seven").await.unwrap();
     let mut push = alarms.next().await;
-    assert!(matches!(push, Err(Error::NoResponders(_))), "without a worker: {push:?}");
+    assert!(
+        matches!(push, Err(Error::NoResponders(_))),
+        "without a worker: {push:?}"
+    );
 
     let results = |call| match call {
         2 => Err(Failure::new(418, "no clock")),
@@ -65,7 +92,9 @@ pub async fn errors_are_pushed_and_empty_results_muted(bus: Bus) {
 }
 
 pub async fn events_reach_all_subscribers_in_order(bus: Bus) {
-    bus.declare("bids.>", Mode::Bound("bids".into())).await.unwrap();
+    bus.declare("bids.>", Mode::Bound("bids".into()))
+        .await
+        .unwrap();
     let other = bus.connect_again().await.unwrap();
     let mut first = bus.subscribe::<u32>("bids.vase").await.unwrap();
     let mut second = other.subscribe::<u32>("bids.>").await.unwrap();
@@ -77,7 +106,10 @@ pub async fn events_reach_all_subscribers_in_order(bus: Bus) {
     for price in 0..50 {
         let bid = first.next().await.unwrap();
         assert_eq!(bid.value, price);
-        assert_eq!(bid.place.map(|it| it.offset), Some(place.offset + i64::from(price)));
+        assert_eq!(
+            bid.place.map(|it| it.offset),
+            Some(place.offset + i64::from(price))
+        );
         assert_eq!(second.next().await.unwrap(), bid);
     }
 }

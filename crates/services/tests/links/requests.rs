@@ -20,7 +20,13 @@ pub async fn ten_thousand_calls_run_at_once(bus: Bus) {
         }
     };
 
-    let _service = bus.connect_again().await.unwrap().serve("double", double).await.unwrap();
+    let _service = bus
+        .connect_again()
+        .await
+        .unwrap()
+        .serve("double", double)
+        .await
+        .unwrap();
     let mut calls = JoinSet::new();
     for number in 0..CALLS {
         let bus = bus.clone();
@@ -43,7 +49,10 @@ pub async fn errors_are_typed(bus: Bus) {
 
     let _service = bus.serve("shop", handler).await.unwrap();
     let ask = async |order: Value| bus.request::<String>("shop", &order).await;
-    assert_eq!(ask(json!("refuse")).await, Err(Error::Service(Failure::new(409, "sold out"))));
+    assert_eq!(
+        ask(json!("refuse")).await,
+        Err(Error::Service(Failure::new(409, "sold out")))
+    );
     assert_eq!(code(ask(json!(7)).await), 400, "a payload of another type");
 
     for order in ["panic", "large", "nested", "503"] {
@@ -71,7 +80,10 @@ async fn slow_echo(bus: &Bus, subject: &str, diary: &Diary) -> walser_services::
 pub async fn a_late_reply_is_dropped(bus: Bus) {
     let diary = Diary::default();
     let _service = slow_echo(&bus, "late", &diary).await;
-    let first = bus.with_timeout(ms(50)).request::<String>("late", "first").await;
+    let first = bus
+        .with_timeout(ms(50))
+        .request::<String>("late", "first")
+        .await;
     assert_eq!(first, Err(Error::Timeout));
     let (second, ()) = tokio::join!(bus.request::<String>("late", "second"), async {
         diary.wait_for("began", 2).await;
@@ -89,10 +101,22 @@ pub async fn a_worker_calls_back_three_times(bus: Bus) {
         Ok(sum)
     };
 
-    let _service = bus.connect_again().await.unwrap().serve("sum", sum).await.unwrap();
-    let sum = bus.request_with_callback("sum", &(), async |it: u32| Ok(10 * it)).await;
+    let _service = bus
+        .connect_again()
+        .await
+        .unwrap()
+        .serve("sum", sum)
+        .await
+        .unwrap();
+    let sum = bus
+        .request_with_callback("sum", &(), async |it: u32| Ok(10 * it))
+        .await;
     assert_eq!(sum, Ok(60));
-    assert_eq!(code(bus.request::<u32>("sum", &()).await), 500, "a caller without a callback");
+    assert_eq!(
+        code(bus.request::<u32>("sum", &()).await),
+        500,
+        "a caller without a callback"
+    );
 }
 
 pub async fn a_service_that_stops_answers_its_calls(bus: Bus) {
@@ -110,14 +134,28 @@ pub async fn a_service_that_stops_answers_its_calls(bus: Bus) {
 }
 
 pub async fn services_describe_themselves(bus: Bus) {
-    let _service = bus.serve("listed.*.get", async |it: u8, _| Ok(it)).await.unwrap();
+    let _service = bus
+        .serve("listed.*.get", async |it: u8, _| Ok(it))
+        .await
+        .unwrap();
     bus.request::<u8>("listed.a.get", &1).await.unwrap();
     bus.request::<u8>("listed.a.get", "one").await.unwrap_err();
     let ask = async |subject: &str| bus.request::<Value>(subject, &()).await.unwrap();
-    assert_eq!(ask("$SRV.PING").await["type"], "io.nats.micro.v1.ping_response");
+    assert_eq!(
+        ask("$SRV.PING").await["type"],
+        "io.nats.micro.v1.ping_response"
+    );
     let info = ask("$SRV.INFO.listed-get").await;
     assert_eq!(info["endpoints"][0]["subject"], "listed.*.get", "{info}");
-    let stats = ask(&format!("$SRV.STATS.listed-get.{}", info["id"].as_str().unwrap())).await;
+    let stats = ask(&format!(
+        "$SRV.STATS.listed-get.{}",
+        info["id"].as_str().unwrap()
+    ))
+    .await;
     let endpoint = &stats["endpoints"][0];
-    assert_eq!([&endpoint["num_requests"], &endpoint["num_errors"]], [2, 1], "{stats}");
+    assert_eq!(
+        [&endpoint["num_requests"], &endpoint["num_errors"]],
+        [2, 1],
+        "{stats}"
+    );
 }

@@ -14,14 +14,24 @@ struct Node {
 
 impl Node {
     async fn start() -> Node {
-        let listener = Net::system().listen(([127, 0, 0, 1], 0).into()).await.unwrap();
-        Node { address: listener.local_address().unwrap().to_string(), listener }
+        let listener = Net::system()
+            .listen(([127, 0, 0, 1], 0).into())
+            .await
+            .unwrap();
+        Node {
+            address: listener.local_address().unwrap().to_string(),
+            listener,
+        }
     }
 
     /// Accepts a client, with these further fields in the greeting.
     async fn greet(&mut self, fields: &str) -> Raw {
         let mut client = Raw(BufReader::new(self.listener.accept().await.unwrap().0));
-        client.send(&format!("INFO {{{fields}\"headers\":true,\"max_payload\":1000}}\n")).await;
+        client
+            .send(&format!(
+                "INFO {{{fields}\"headers\":true,\"max_payload\":1000}}\n"
+            ))
+            .await;
         client
     }
 
@@ -63,7 +73,12 @@ async fn a_password_is_not_sent_without_the_tls_that_one_side_asks_for() {
         let mut node = Node::start().await;
         let address = node.address.clone();
         let (opened, mut client) = tokio::join!(options.connect(&address), node.greet(fields));
-        assert!(opened.as_ref().is_err_and(|it| it.to_string().contains(words)), "{opened:?}");
+        assert!(
+            opened
+                .as_ref()
+                .is_err_and(|it| it.to_string().contains(words)),
+            "{opened:?}"
+        );
         assert_eq!(client.line().await, "", "the client has sent something");
     }
 }
@@ -78,7 +93,10 @@ async fn a_refused_login_says_why() {
     let (opened, ()) = tokio::join!(options.connect(&address), async {
         let mut client = node.greet("").await;
         let login = client.expect("CONNECT").await;
-        assert!(login.contains(r#""user":"ada","pass":"secret","auth_token":"bearer""#), "{login}");
+        assert!(
+            login.contains(r#""user":"ada","pass":"secret","auth_token":"bearer""#),
+            "{login}"
+        );
         answer_ping(&mut client, "-ERR 'Authorization Violation'\n").await;
     });
     let reason = "Authorization Violation".to_owned();
@@ -93,22 +111,34 @@ async fn a_refusal_reaches_the_operation_that_caused_it() {
     let writing = denial("Publish");
 
     let (refused, ()) = tokio::join!(bus.subscribe::<()>("a"), answer_ping(&mut client, &reading));
-    assert!(matches!(refused, Err(Error::Denied(_))), "a subscription: {refused:?}");
+    assert!(
+        matches!(refused, Err(Error::Denied(_))),
+        "a subscription: {refused:?}"
+    );
 
     bus.publish("a", &()).await.unwrap();
     let (refused, ()) = tokio::join!(bus.flush(), answer_ping(&mut client, &writing));
-    assert!(matches!(refused, Err(Error::Denied(_))), "a message: {refused:?}");
+    assert!(
+        matches!(refused, Err(Error::Denied(_))),
+        "a message: {refused:?}"
+    );
 
     let (refused, ()) = tokio::join!(bus.request::<()>("a", &()), async {
         client.expect("HPUB a").await;
         client.send(&writing).await;
     });
-    assert!(matches!(refused, Err(Error::Denied(_))), "a request: {refused:?}");
+    assert!(
+        matches!(refused, Err(Error::Denied(_))),
+        "a request: {refused:?}"
+    );
 
     let (allowed, ()) = tokio::join!(bus.subscribe::<()>("a"), answer_ping(&mut client, ""));
     client.send(&reading).await;
     let revoked = allowed.unwrap().next().await;
-    assert!(matches!(revoked, Err(Error::Denied(_))), "a later refusal: {revoked:?}");
+    assert!(
+        matches!(revoked, Err(Error::Denied(_))),
+        "a later refusal: {revoked:?}"
+    );
 }
 
 #[tokio::test]
@@ -125,6 +155,11 @@ async fn a_bus_moves_to_a_node_that_it_has_discovered() {
     drop(client);
     let mut client = second.admit("").await;
     let line = client.expect("SUB jobs pullers").await;
-    client.send(&format!("MSG jobs {} 1\n7\n", line.rsplit(' ').next().unwrap())).await;
+    client
+        .send(&format!(
+            "MSG jobs {} 1\n7\n",
+            line.rsplit(' ').next().unwrap()
+        ))
+        .await;
     assert_eq!(jobs.unwrap().next().await.unwrap().value, 7);
 }

@@ -67,7 +67,11 @@ impl Diary {
         let mut changes = self.0.subscribe();
         let noted = changes.wait_for(|all| all.iter().filter(|it| *it == entry).count() >= times);
         let is_noted = env::clock::timeout(PATIENCE, noted).await.is_some();
-        assert!(is_noted, "waited for {times} of {entry:?}, and have {:?}", self.entries());
+        assert!(
+            is_noted,
+            "waited for {times} of {entry:?}, and have {:?}",
+            self.entries()
+        );
     }
 }
 
@@ -97,14 +101,20 @@ pub struct Raw(pub BufReader<Stream>);
 impl Raw {
     /// Connects, and reads the greeting.
     pub async fn connect(address: &str) -> Raw {
-        let stream = Net::system().connect(address.parse().unwrap()).await.unwrap();
+        let stream = Net::system()
+            .connect(address.parse().unwrap())
+            .await
+            .unwrap();
         let mut raw = Raw(BufReader::new(stream));
         raw.expect("INFO").await;
         raw
     }
 
     pub async fn send(&mut self, lines: &str) {
-        self.0.write_all(lines.replace('\n', "\r\n").as_bytes()).await.unwrap();
+        self.0
+            .write_all(lines.replace('\n', "\r\n").as_bytes())
+            .await
+            .unwrap();
     }
 
     /// The next line. It is empty at the end of the connection.
@@ -117,7 +127,10 @@ impl Raw {
 
     pub async fn expect(&mut self, beginning: &str) -> String {
         let line = self.line().await;
-        assert!(line.starts_with(beginning), "expected {beginning:?}, and got {line:?}");
+        assert!(
+            line.starts_with(beginning),
+            "expected {beginning:?}, and got {line:?}"
+        );
         line
     }
 }

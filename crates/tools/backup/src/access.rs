@@ -41,8 +41,10 @@ impl Backup {
         let records = merge_access_control(image, &newer.image(password)?);
 
         // This topic records which end users of notifications gave their consent, and which were erased.
-        for partition in
-            self.partitions.iter_mut().filter(|partition| partition.topic == NOTIFY_TOPIC)
+        for partition in self
+            .partitions
+            .iter_mut()
+            .filter(|partition| partition.topic == NOTIFY_TOPIC)
         {
             if let Some(newer_partition) = newer
                 .partitions
@@ -71,7 +73,12 @@ fn merge_access_control(old: &Image, newer: &Image) -> Vec<MetadataRecord> {
 
     let mut records = old.to_records();
     records.retain(|record| !is_access_control_record(record) || protects_old_records(record));
-    records.extend(newer.to_records().into_iter().filter(is_access_control_record));
+    records.extend(
+        newer
+            .to_records()
+            .into_iter()
+            .filter(is_access_control_record),
+    );
 
     // A route (such as an AMQP binding) is authorized as the user who created it. If that user was deleted since, the route stays subject to the deleted user's deny ACLs.
     for (route, author) in old.topology().authors() {
@@ -88,7 +95,9 @@ fn merge_access_control(old: &Image, newer: &Image) -> Vec<MetadataRecord> {
 
 /// Whether a record grants or restricts the access of a user.
 fn is_access_control_record(record: &MetadataRecord) -> bool {
-    let MetadataRecord::Topology(change) = record else { return is_secret(record) };
+    let MetadataRecord::Topology(change) = record else {
+        return is_secret(record);
+    };
     match &**change {
         topology::Change::SetParameter(Parameter::TopicPermission(..)) => true,
         topology::Change::SetParameter(Parameter::Limit(limit, _)) => limit.user().is_some(),
@@ -109,8 +118,13 @@ pub fn without_tokens(image: &Image, random: &dyn Random) -> Result<Image, Backu
     for app in image.catalog().apps() {
         // The epoch is random, because the original cluster or an earlier restore may have used the next one.
         let token_epoch = (random.next_u64() >> 32) as u32;
-        let app = templates::App { token_epoch, ..templates::App::clone(app) };
-        records.push(MetadataRecord::Catalog(Box::new(templates::CatalogChange::App(app))));
+        let app = templates::App {
+            token_epoch,
+            ..templates::App::clone(app)
+        };
+        records.push(MetadataRecord::Catalog(Box::new(
+            templates::CatalogChange::App(app),
+        )));
     }
     build_image(&records)
 }
@@ -128,16 +142,28 @@ mod tests {
     #[test]
     fn topic_permissions_come_from_the_newer_backup() {
         let restricting = |user: &str| {
-            let subject = TopicUser { user: user.into(), exchange: Name::new("/", "amq.topic") };
-            let patterns = KeyPatterns { write: "^app".into(), read: "^app".into() };
+            let subject = TopicUser {
+                user: user.into(),
+                exchange: Name::new("/", "amq.topic"),
+            };
+            let patterns = KeyPatterns {
+                write: "^app".into(),
+                read: "^app".into(),
+            };
             let parameter = Parameter::TopicPermission(subject, Some(patterns));
             let change = topology::Change::SetParameter(parameter);
             build_image(&[MetadataRecord::Topology(Box::new(change))]).unwrap()
         };
 
-        let restored =
-            build_image(&merge_access_control(&restricting("old"), &restricting("new"))).unwrap();
+        let restored = build_image(&merge_access_control(
+            &restricting("old"),
+            &restricting("new"),
+        ))
+        .unwrap();
         let permissions = restored.topology().parameters().topic_permissions();
-        assert_eq!(Vec::from_iter(permissions.map(|(subject, _)| &*subject.user)), ["new"]);
+        assert_eq!(
+            Vec::from_iter(permissions.map(|(subject, _)| &*subject.user)),
+            ["new"]
+        );
     }
 }

@@ -114,10 +114,15 @@ impl<'a> PartitionCopy<'a> {
             let fetch_offset = self.end_offset();
             let is_first_revalidation =
                 goal == CopyGoal::RevalidateAndCatchUp && target_end_offset.is_none();
-            let origin =
-                if is_first_revalidation { CopyOrigin::EarlierRun } else { CopyOrigin::ThisRun };
-            let Some(response) =
-                self.source.fetch_batches(&self.saved_partition, fetch_offset, origin).await?
+            let origin = if is_first_revalidation {
+                CopyOrigin::EarlierRun
+            } else {
+                CopyOrigin::ThisRun
+            };
+            let Some(response) = self
+                .source
+                .fetch_batches(&self.saved_partition, fetch_offset, origin)
+                .await?
             else {
                 return Ok(None);
             };
@@ -131,7 +136,9 @@ impl<'a> PartitionCopy<'a> {
                 if restarts > RESTARTS_MAX
                     || matches!(&goal, CopyGoal::UpToSnapshot { offsets, .. } if response.start > offsets.start)
                 {
-                    return Err(malformed("its records are deleted faster than they are copied"));
+                    return Err(malformed(
+                        "its records are deleted faster than they are copied",
+                    ));
                 }
                 self.restart_at(response.start);
                 target_end_offset = None;
@@ -147,7 +154,10 @@ impl<'a> PartitionCopy<'a> {
                     *target_end_offset.get_or_insert(response.end)
                 }
             };
-            let damaged = response.damaged.clone().filter(|damaged| damaged.start < end_offset);
+            let damaged = response
+                .damaged
+                .clone()
+                .filter(|damaged| damaged.start < end_offset);
             let readable_offset = damaged.as_ref().map_or(fetch_offset, |damaged| damaged.end);
             let start_offset = self.saved_partition.start;
             self.saved_partition
@@ -162,9 +172,17 @@ impl<'a> PartitionCopy<'a> {
             // Compaction has passed the snapshot's end offset, so it may have dropped records in favour of later ones that the backup will not have.
             if has_gap
                 && response.compacted_end > end_offset
-                && matches!(goal, CopyGoal::UpToSnapshot { may_have_gaps: false, .. })
+                && matches!(
+                    goal,
+                    CopyGoal::UpToSnapshot {
+                        may_have_gaps: false,
+                        ..
+                    }
+                )
             {
-                return Err(malformed("its records are compacted faster than they are copied"));
+                return Err(malformed(
+                    "its records are compacted faster than they are copied",
+                ));
             }
             if self.end_offset() >= end_offset {
                 return self.finish(initial_start_offset).await.map(Some);
@@ -210,7 +228,10 @@ impl<'a> PartitionCopy<'a> {
 
     /// Whether the open object should end here, so that its offsets line up with those of an object from an earlier run.
     fn is_at_earlier_bound(&self) -> bool {
-        match self.earlier_object_bounds.get(&self.open_object.offsets().start.0) {
+        match self
+            .earlier_object_bounds
+            .get(&self.open_object.offsets().start.0)
+        {
             Some(end) => *end == self.end_offset(),
             None => self.earlier_object_bounds.contains_key(&self.end_offset()),
         }
@@ -261,8 +282,9 @@ impl<'a> PartitionCopy<'a> {
         } else {
             None
         };
-        for manifest_name in
-            interrupted_manifest.into_iter().chain(self.saved_partition.manifest.clone())
+        for manifest_name in interrupted_manifest
+            .into_iter()
+            .chain(self.saved_partition.manifest.clone())
         {
             match self.resume_from_manifest(manifest_name).await {
                 Ok(()) => return Ok(()),
@@ -278,7 +300,10 @@ impl<'a> PartitionCopy<'a> {
     /// Whether the copy skipped offset ranges that were corrupt on all replicas, and the leader can serve all of them again.
     async fn are_damaged_ranges_repaired(&self) -> Result<bool, BackupError> {
         // Without a last batch, the leader does not check the copy for divergence.
-        let without_last_batch = SavedPartition { last: None, ..self.saved_partition.clone() };
+        let without_last_batch = SavedPartition {
+            last: None,
+            ..self.saved_partition.clone()
+        };
         for gap in &self.saved_partition.damaged {
             let response = self
                 .source
@@ -321,10 +346,17 @@ impl<'a> PartitionCopy<'a> {
     /// Resumes the copy of a partition after the last object in `manifest_name`, a stored list of the copy's bucket objects. Fails with `Missing` if that list is empty, or if one of its objects is missing or corrupt.
     async fn resume_from_manifest(&mut self, manifest_name: String) -> Result<(), BucketError> {
         let manifest = self.object_prefix.get_manifest(&manifest_name).await?;
-        let entries = self.object_prefix.entries(&manifest, self.saved_partition.start).await?;
-        self.earlier_object_bounds.extend(entries.iter().map(|entry| (entry.first, entry.end)));
+        let entries = self
+            .object_prefix
+            .entries(&manifest, self.saved_partition.start)
+            .await?;
+        self.earlier_object_bounds
+            .extend(entries.iter().map(|entry| (entry.first, entry.end)));
         self.verify_objects(&entries).await?;
-        if !entries.iter().all(|entry| self.existing_objects.contains(&entry.name)) {
+        if !entries
+            .iter()
+            .all(|entry| self.existing_objects.contains(&entry.name))
+        {
             return Err(BucketError::Missing(manifest_name));
         }
         let Some((first, last)) = entries.first().zip(entries.last()) else {
@@ -383,8 +415,10 @@ impl<'a> PartitionCopy<'a> {
         }
 
         // The object lists no aborted transactions, because a restored log finds them by their markers.
-        let object =
-            std::mem::replace(&mut self.open_object, ObjectBuilder::starting_at(offsets.end));
+        let object = std::mem::replace(
+            &mut self.open_object,
+            ObjectBuilder::starting_at(offsets.end),
+        );
         // The epoch in an object's name is that of the leader that uploads it. A backup is no leader, so it always uses 0.
         let (entry, content) = object.finish(&[], LeaderEpoch::ZERO, self.source.now_ms());
         self.manifest_mut().await?.objects.push(entry.clone());
@@ -400,7 +434,9 @@ impl<'a> PartitionCopy<'a> {
 
         self.flushed_object_count += 1;
         // A compacted log is always copied from its start, so it has no use for a resume point.
-        if self.flushed_object_count.is_multiple_of(OBJECTS_PER_MANIFEST)
+        if self
+            .flushed_object_count
+            .is_multiple_of(OBJECTS_PER_MANIFEST)
             && !self.saved_partition.is_compacted
         {
             self.store_manifest().await?;
@@ -428,8 +464,11 @@ impl<'a> PartitionCopy<'a> {
             0
         };
         let object_prefix = self.object_prefix.clone();
-        self.saved_partition.manifest =
-            Some(object_prefix.put_manifest(self.manifest_mut().await?, revision).await?);
+        self.saved_partition.manifest = Some(
+            object_prefix
+                .put_manifest(self.manifest_mut().await?, revision)
+                .await?,
+        );
         Ok(())
     }
 
@@ -461,6 +500,10 @@ impl<'a> PartitionCopy<'a> {
         let manifest = self.manifest_mut().await?;
         let bytes = object_prefix.size_from(manifest, start_offset).await?;
         let newest_ms = Some(manifest.max_timestamp()).filter(|timestamp| *timestamp >= 0);
-        Ok(SavedPartition { bytes, newest_ms, ..self.saved_partition.clone() })
+        Ok(SavedPartition {
+            bytes,
+            newest_ms,
+            ..self.saved_partition.clone()
+        })
     }
 }

@@ -106,7 +106,9 @@ pub async fn create(
     let began_ms = client.now_ms();
     let image = client.fetch_image().await?;
     secrets::require_password_for_secrets(&image.to_records(), options.password.as_deref())?;
-    options.selection.check_patterns_match(image.topics().map(|topic| &*topic.name))?;
+    options
+        .selection
+        .check_patterns_match(image.topics().map(|topic| &*topic.name))?;
     let identity = image.identity().map(|identity| identity.id);
     let identity = identity.ok_or_else(|| malformed("the cluster has no identity"))?;
 
@@ -146,7 +148,9 @@ pub async fn create(
 async fn report_completion(client: &ClusterClient<'_>, backup: &Backup) {
     if backup.covers_whole_cluster() {
         // After a failure, the metric errs on the safe side.
-        _ = client.call_controller::<()>(BackupRequest::Complete(backup.time_ms()).encode()).await;
+        _ = client
+            .call_controller::<()>(BackupRequest::Complete(backup.time_ms()).encode())
+            .await;
     }
 }
 
@@ -164,12 +168,17 @@ async fn load_earlier_copies(
             _ => continue,
         };
 
-        for saved_partition in
-            backup.partitions.into_iter().filter(|partition| partition.manifest.is_some())
+        for saved_partition in backup
+            .partitions
+            .into_iter()
+            .filter(|partition| partition.manifest.is_some())
         {
             copies
                 .entry(saved_partition.key())
-                .or_insert(SavedPartition { failure: None, ..saved_partition });
+                .or_insert(SavedPartition {
+                    failure: None,
+                    ..saved_partition
+                });
         }
         // This backup has covered all selected topics, so older ones have nothing to add.
         if backup.selection == *selection || backup.selection == TopicSelection::default() {
@@ -189,7 +198,8 @@ impl BackupRun<'_> {
                 load_earlier_copies(self.bucket, self.cluster_identity, &self.options.selection)
                     .await?;
         }
-        self.catch_up(&*client.fetch_image().await?, BULK_COPY_CONCURRENCY).await?;
+        self.catch_up(&*client.fetch_image().await?, BULK_COPY_CONCURRENCY)
+            .await?;
 
         client.set_trimming(Trimming::Suspended).await;
         let renew_suspension = async {
@@ -236,9 +246,15 @@ impl BackupRun<'_> {
 
     /// Returns the topic and the index of each selected partition.
     fn selected_partitions<'i>(&self, image: &'i Image) -> Vec<(&'i TopicImage, i32)> {
-        let topics = image.topics().filter(|topic| self.options.selection.includes(&topic.name));
+        let topics = image
+            .topics()
+            .filter(|topic| self.options.selection.includes(&topic.name));
         topics
-            .flat_map(|topic| (0..).zip(&topic.partitions).map(|(index, _)| (&**topic, index)))
+            .flat_map(|topic| {
+                (0..)
+                    .zip(&topic.partitions)
+                    .map(|(index, _)| (&**topic, index))
+            })
             .collect()
     }
 
@@ -277,9 +293,17 @@ impl BackupRun<'_> {
             } else {
                 !self.options.is_full
             };
-            let goal =
-                if needs_revalidation { CopyGoal::RevalidateAndCatchUp } else { CopyGoal::CatchUp };
-            tasks.push(CopyTask { saved: saved_partition, goal, is_compacted, must_exist: false });
+            let goal = if needs_revalidation {
+                CopyGoal::RevalidateAndCatchUp
+            } else {
+                CopyGoal::CatchUp
+            };
+            tasks.push(CopyTask {
+                saved: saved_partition,
+                goal,
+                is_compacted,
+                must_exist: false,
+            });
         }
 
         self.failures.clear();
@@ -293,7 +317,9 @@ impl BackupRun<'_> {
         let mut max_pause = FIRST_PAUSE_MAX;
         loop {
             let mut snapshot = OffsetSnapshot::take(self.client, max_pause).await?;
-            snapshot.deleted_topics.retain(|topic| self.options.selection.includes(topic));
+            snapshot
+                .deleted_topics
+                .retain(|topic| self.options.selection.includes(topic));
             let has_all_partitions = self.selected_partitions(&snapshot.image).into_iter().all(
                 |(topic, partition_index)| {
                     // A partition may be missing if its copy has already failed, or if it belongs to a transient queue.
@@ -335,15 +361,21 @@ impl BackupRun<'_> {
                         || (offsets.is_empty() && offsets.end > saved_partition.end) =>
                 {
                     let saved_partition = if offsets.is_empty() {
-                        SavedPartition { end: offsets.end, ..saved_partition }.emptied()
+                        SavedPartition {
+                            end: offsets.end,
+                            ..saved_partition
+                        }
+                        .emptied()
                     } else {
                         saved_partition
                     };
                     self.copies.insert(key, saved_partition);
                 }
                 Some(offsets) if offsets.end > saved_partition.end => {
-                    let goal =
-                        CopyGoal::UpToSnapshot { offsets, may_have_gaps: topic.is_read_only() };
+                    let goal = CopyGoal::UpToSnapshot {
+                        offsets,
+                        may_have_gaps: topic.is_read_only(),
+                    };
                     tasks.push(CopyTask {
                         saved: saved_partition,
                         goal,
@@ -352,10 +384,10 @@ impl BackupRun<'_> {
                     });
                 }
                 _ if !must_exist => {}
-                _ => drop(
-                    self.failures
-                        .insert(key, "its leader keeps changing, or answers too slowly".to_owned()),
-                ),
+                _ => drop(self.failures.insert(
+                    key,
+                    "its leader keeps changing, or answers too slowly".to_owned(),
+                )),
             }
         }
 
@@ -371,17 +403,28 @@ impl BackupRun<'_> {
     ) -> Result<(), BackupError> {
         let image = self.client.fetch_image().await?;
         if image.identity().map(|identity| identity.id) != Some(self.cluster_identity) {
-            return Err(malformed("the cluster was recovered meanwhile; make the backup again"));
+            return Err(malformed(
+                "the cluster was recovered meanwhile; make the backup again",
+            ));
         }
 
         for (topic, partition_index) in self.selected_partitions(earlier_image) {
-            let current =
-                image.topic_by_id(topic.id).and_then(|topic| topic.partition(partition_index));
-            if topic.partition(partition_index).zip(current).is_some_and(|(earlier, current)| {
-                current.election_state.may_be_truncated_after(earlier.leader_epoch)
-            }) {
-                self.failures
-                    .insert((topic.id.0, partition_index), "it was recovered meanwhile".to_owned());
+            let current = image
+                .topic_by_id(topic.id)
+                .and_then(|topic| topic.partition(partition_index));
+            if topic
+                .partition(partition_index)
+                .zip(current)
+                .is_some_and(|(earlier, current)| {
+                    current
+                        .election_state
+                        .may_be_truncated_after(earlier.leader_epoch)
+                })
+            {
+                self.failures.insert(
+                    (topic.id.0, partition_index),
+                    "it was recovered meanwhile".to_owned(),
+                );
             }
         }
         Ok(())
@@ -394,28 +437,38 @@ impl BackupRun<'_> {
         tasks: Vec<CopyTask>,
         concurrency: usize,
     ) -> Result<(), BackupError> {
-        let BackupRun { client: source, bucket, cluster_identity: identity, .. } = *self;
+        let BackupRun {
+            client: source,
+            bucket,
+            cluster_identity: identity,
+            ..
+        } = *self;
         let copies = tasks.into_iter().map(|task: CopyTask| async move {
             let key = task.saved.key();
             let object_prefix = RemotePartition::new(
                 bucket,
-                &format!("{identity}/{}/{}", task.saved.topic_id, task.saved.partition),
+                &format!(
+                    "{identity}/{}/{}",
+                    task.saved.topic_id, task.saved.partition
+                ),
             );
-            let outcome =
-                match PartitionCopy::new(source, object_prefix, task.saved).run(task.goal).await {
-                    Ok(None) if task.must_exist => {
-                        Err("it was deleted before it was copied".to_owned())
-                    }
-                    Ok(saved) => Ok(saved.map(|partition| SavedPartition {
-                        is_compacted: task.is_compacted,
-                        ..partition
-                    })),
-                    Err(error) => {
-                        // An outage ends the backup. Any other error fails only this partition.
-                        probe_cluster_and_bucket(source, bucket, identity).await?;
-                        Err(error.to_string())
-                    }
-                };
+            let outcome = match PartitionCopy::new(source, object_prefix, task.saved)
+                .run(task.goal)
+                .await
+            {
+                Ok(None) if task.must_exist => {
+                    Err("it was deleted before it was copied".to_owned())
+                }
+                Ok(saved) => Ok(saved.map(|partition| SavedPartition {
+                    is_compacted: task.is_compacted,
+                    ..partition
+                })),
+                Err(error) => {
+                    // An outage ends the backup. Any other error fails only this partition.
+                    probe_cluster_and_bucket(source, bucket, identity).await?;
+                    Err(error.to_string())
+                }
+            };
             Ok::<_, BackupError>((key, outcome))
         });
 
@@ -446,11 +499,18 @@ impl BackupRun<'_> {
             {
                 Ok(log_range) => log_range.map_or(0, |response| response.end),
                 Err(error) => {
-                    return SavedPartition { failure: Some(error.to_string()), ..saved_partition };
+                    return SavedPartition {
+                        failure: Some(error.to_string()),
+                        ..saved_partition
+                    };
                 }
             },
         };
-        SavedPartition { end, ..saved_partition }.emptied()
+        SavedPartition {
+            end,
+            ..saved_partition
+        }
+        .emptied()
     }
 
     /// Completes the backup by writing its index object, with an entry for each partition and the cluster metadata of `snapshot`.
@@ -504,7 +564,9 @@ async fn probe_cluster_and_bucket(
 ) -> Result<(), BackupError> {
     client.fetch_image().await?;
     let bucket = bucket.with_retry_timeout(bucket.retry_timeout().min(DEFAULT_RETRY_TIMEOUT * 10));
-    Ok(bucket.put_verified(&format!("{cluster_identity}/probe"), "probe".into()).await?)
+    Ok(bucket
+        .put_verified(&format!("{cluster_identity}/probe"), "probe".into())
+        .await?)
 }
 
 fn is_compacted(image: &Image, topic: &TopicImage) -> bool {
@@ -522,7 +584,9 @@ fn effective_setting<'a>(
     let topic_value = image
         .config(&ConfigResource::Topic(topic.name.to_string()))
         .and_then(|config| config.get(topic_key));
-    topic_value.map(String::as_str).or_else(|| image.shared_setting(cluster_key))
+    topic_value
+        .map(String::as_str)
+        .or_else(|| image.shared_setting(cluster_key))
 }
 
 fn empty_saved_partition(topic: &TopicImage, partition: i32) -> SavedPartition {

@@ -66,7 +66,11 @@ impl BackupError {
     }
 
     pub(crate) fn in_partition(self, topic: &str, partition: i32) -> BackupError {
-        BackupError::InPartition { topic: topic.to_owned(), partition, error: Box::new(self) }
+        BackupError::InPartition {
+            topic: topic.to_owned(),
+            partition,
+            error: Box::new(self),
+        }
     }
 }
 

@@ -88,11 +88,20 @@ impl SavedPartition {
     /// Describes the records that the backup could not copy from this partition. `None` if the copy is complete.
     #[must_use]
     pub fn describe_missing_records(&self) -> Option<String> {
-        let SavedPartition { topic, partition, end, .. } = self;
-        let missing_tail =
-            self.failure.as_ref().map(|cause| format!("the records from offset {end} on: {cause}"));
+        let SavedPartition {
+            topic,
+            partition,
+            end,
+            ..
+        } = self;
+        let missing_tail = self
+            .failure
+            .as_ref()
+            .map(|cause| format!("the records from offset {end} on: {cause}"));
         let ranges = Vec::from_iter(
-            self.damaged.iter().map(|range| format!("{} to {}", range.start, range.end - 1)),
+            self.damaged
+                .iter()
+                .map(|range| format!("{} to {}", range.start, range.end - 1)),
         );
         let damaged =
             (!ranges.is_empty()).then(|| format!("the damaged offsets {}", ranges.join(", ")));
@@ -103,7 +112,11 @@ impl SavedPartition {
 
     /// Whether the copy ends before the end offset that the partition had at the time of the backup.
     pub(crate) fn ends_early(&self) -> bool {
-        self.failure.is_some() || self.damaged.last().is_some_and(|damaged| damaged.end > self.end)
+        self.failure.is_some()
+            || self
+                .damaged
+                .last()
+                .is_some_and(|damaged| damaged.end > self.end)
     }
 
     /// A copy of this partition that keeps its end offset and has no records.
@@ -128,7 +141,10 @@ impl SavedPartition {
     pub(crate) fn object_prefix(&self, bucket: &Bucket) -> RemotePartition {
         RemotePartition::new(
             bucket,
-            self.manifest.as_deref().map(RemotePartition::prefix_of).unwrap_or_default(),
+            self.manifest
+                .as_deref()
+                .map(RemotePartition::prefix_of)
+                .unwrap_or_default(),
         )
     }
 }
@@ -142,8 +158,10 @@ impl Backup {
     /// Returns a message for each partition that lacks records, and for each topic that was deleted before it was copied. Empty if the backup is complete.
     #[must_use]
     pub fn describe_missing_data(&self) -> Vec<String> {
-        let vanished =
-            self.vanished.iter().map(|topic| format!("{topic} was deleted before it was copied"));
+        let vanished = self
+            .vanished
+            .iter()
+            .map(|topic| format!("{topic} was deleted before it was copied"));
         self.partitions
             .iter()
             .filter_map(SavedPartition::describe_missing_records)
@@ -179,14 +197,19 @@ impl Backup {
 
     /// The cluster's metadata.
     pub fn image(&self, password: Option<&str>) -> Result<Image, BackupError> {
-        Ok(Image::default().try_apply(&self.decode_metadata(password)?).map_err(malformed)?.0)
+        Ok(Image::default()
+            .try_apply(&self.decode_metadata(password)?)
+            .map_err(malformed)?
+            .0)
     }
 
     /// The ids of the backups in a bucket, the oldest first.
     pub async fn list_ids(bucket: &Bucket) -> Result<Vec<String>, BucketError> {
         let names = bucket.list(INDEX_PREFIX, 1_000_000).await?;
         let ids = names.iter().filter_map(|name| {
-            name.strip_prefix(INDEX_PREFIX)?.strip_prefix('/')?.strip_suffix(INDEX_SUFFIX)
+            name.strip_prefix(INDEX_PREFIX)?
+                .strip_prefix('/')?
+                .strip_suffix(INDEX_SUFFIX)
         });
         let mut ids = Vec::from_iter(ids.map(str::to_owned));
         ids.sort_unstable();
@@ -197,11 +220,17 @@ impl Backup {
     #[env::boxed]
     pub async fn read(bucket: &Bucket, id: &str) -> Result<Backup, BackupError> {
         let name = index_object_name(id);
-        let content =
-            seal::verify_and_strip(&name, &bucket.get(&name, INDEX_BYTES_MAX).await?, INDEX_MAGIC)?;
+        let content = seal::verify_and_strip(
+            &name,
+            &bucket.get(&name, INDEX_BYTES_MAX).await?,
+            INDEX_MAGIC,
+        )?;
         let backup = serde_json::from_slice(&content)
             .map_err(|error| malformed(format_args!("{name}: {error}")))?;
-        Ok(Backup { id: id.to_owned(), ..backup })
+        Ok(Backup {
+            id: id.to_owned(),
+            ..backup
+        })
     }
 
     /// Writes the index object to the bucket, and sets `id` from the time and the object's checksum.
@@ -209,11 +238,15 @@ impl Backup {
         let (content, crc) =
             seal::append_trailer(serde_json::to_vec(self).map_err(malformed)?, INDEX_MAGIC);
         if content.len() as u64 > INDEX_BYTES_MAX {
-            return Err(malformed("the metadata and the list of partitions exceed 256 MiB"));
+            return Err(malformed(
+                "the metadata and the list of partitions exceed 256 MiB",
+            ));
         }
         let time = jiff::Timestamp::from_millisecond(now_ms).map_err(malformed)?;
         self.id = format!("{}-{crc}", time.strftime("%Y%m%dT%H%M%S%.3fZ"));
-        Ok(bucket.put_verified(&index_object_name(&self.id), content).await?)
+        Ok(bucket
+            .put_verified(&index_object_name(&self.id), content)
+            .await?)
     }
 
     /// Whether its metadata needs a password.
@@ -225,7 +258,10 @@ impl Backup {
     /// The size of all its objects, with those that it shares with other backups.
     #[must_use]
     pub fn bytes(&self) -> u64 {
-        self.partitions.iter().map(|partition| partition.bytes).sum()
+        self.partitions
+            .iter()
+            .map(|partition| partition.bytes)
+            .sum()
     }
 
     /// Decodes the backup's metadata records, and decrypts them if they are encrypted.
@@ -252,8 +288,9 @@ impl Backup {
     ) -> Result<(), BackupError> {
         secrets::require_password_for_secrets(records, password)?;
         let mut bytes = postcard::to_stdvec(records).map_err(malformed)?;
-        self.encryption =
-            password.map(|password| Encryption::encrypt(env, password, &mut bytes)).transpose()?;
+        self.encryption = password
+            .map(|password| Encryption::encrypt(env, password, &mut bytes))
+            .transpose()?;
         self.metadata = STANDARD.encode(bytes);
         Ok(())
     }

@@ -100,12 +100,20 @@ impl LockObject {
 
     /// Parses the name of a lock object, `locks/TIME-RANDOM.PURPOSE`. `None` for any other name.
     fn parse(name: String) -> Option<LockObject> {
-        let purpose =
-            [LockPurpose::Create, LockPurpose::Prune, LockPurpose::Restore, LockPurpose::Resume]
-                .into_iter()
-                .find(|purpose| name.ends_with(purpose.suffix()))?;
+        let purpose = [
+            LockPurpose::Create,
+            LockPurpose::Prune,
+            LockPurpose::Restore,
+            LockPurpose::Resume,
+        ]
+        .into_iter()
+        .find(|purpose| name.ends_with(purpose.suffix()))?;
         let time_ms = name.rsplit('/').next()?.split('-').next()?.parse().ok()?;
-        Some(LockObject { name, purpose, time_ms })
+        Some(LockObject {
+            name,
+            purpose,
+            time_ms,
+        })
     }
 
     pub(crate) fn is_active(&self, now_ms: i64) -> bool {
@@ -140,8 +148,12 @@ impl<'a> BucketLock<'a> {
             object_names: Mutex::default(),
             renewed_ms: AtomicI64::new(0),
         };
-        let mut backoff =
-            Backoff::new(env, Duration::from_millis(500), RENEW_INTERVAL, bucket.retry_timeout());
+        let mut backoff = Backoff::new(
+            env,
+            Duration::from_millis(500),
+            RENEW_INTERVAL,
+            bucket.retry_timeout(),
+        );
         loop {
             let time_ms = lock.put_lock_object(bucket).await?;
             lock.renewed_ms.store(time_ms, Ordering::Relaxed);
@@ -152,8 +164,10 @@ impl<'a> BucketLock<'a> {
                     && other.is_active(time_ms)
                     && !lock.object_names.lock().contains(&other.name)
             };
-            let Some(conflicting_lock) =
-                LockObject::list(bucket).await?.into_iter().find(is_conflicting)
+            let Some(conflicting_lock) = LockObject::list(bucket)
+                .await?
+                .into_iter()
+                .find(is_conflicting)
             else {
                 return Ok(lock);
             };
@@ -218,7 +232,11 @@ impl<'a> BucketLock<'a> {
     }
 
     fn new_object_name(&self, purpose: LockPurpose, time_ms: i64) -> String {
-        format!("{LOCK_PREFIX}/{time_ms}-{:016x}{}", self.env.random.next_u64(), purpose.suffix())
+        format!(
+            "{LOCK_PREFIX}/{time_ms}-{:016x}{}",
+            self.env.random.next_u64(),
+            purpose.suffix()
+        )
     }
 
     /// Deletes this process's lock objects. If that fails, as with credentials that may not delete, the lock expires by itself.

@@ -61,8 +61,9 @@ pub async fn prune(
     }
 
     let lock = BucketLock::acquire(env, bucket, LockPurpose::Prune, progress).await?;
-    let outcome =
-        lock.run_while_held(prune_backups(env, bucket, retention, PruneMode::Delete)).await;
+    let outcome = lock
+        .run_while_held(prune_backups(env, bucket, retention, PruneMode::Delete))
+        .await;
     lock.release().await;
     outcome.ok_or_else(|| {
         BucketError::Failed("the lock cannot be renewed; run the command again".to_owned())
@@ -87,16 +88,21 @@ async fn prune_backups(
                 error
             }
         })?;
-        backups.push(Backup { metadata: String::new(), ..backup });
+        backups.push(Backup {
+            metadata: String::new(),
+            ..backup
+        });
     }
     let retained_ids = retention.retained_ids(&backups);
-    let (retained_backups, expired_backups): (Vec<_>, Vec<_>) =
-        backups.iter().partition(|backup| retained_ids.contains(&backup.id));
+    let (retained_backups, expired_backups): (Vec<_>, Vec<_>) = backups
+        .iter()
+        .partition(|backup| retained_ids.contains(&backup.id));
 
     // The objects of an interrupted run are retained until a later backup is complete. A backup of only some topics counts for that
     // only if there is no complete one of the whole cluster.
-    let complete_backups =
-        retained_backups.iter().filter(|backup| backup.describe_missing_data().is_empty());
+    let complete_backups = retained_backups
+        .iter()
+        .filter(|backup| backup.describe_missing_data().is_empty());
     let last_complete_ms = complete_backups
         .max_by_key(|backup| (backup.covers_whole_cluster(), backup.time_ms()))
         .map(|backup| backup.time_ms());
@@ -104,8 +110,10 @@ async fn prune_backups(
         matches!(lock.purpose, LockPurpose::Create | LockPurpose::Resume)
             && Some(lock.time_ms) > last_complete_ms
     };
-    let (unfinished_runs, mut expired_locks): (Vec<_>, Vec<_>) =
-        LockObject::list(bucket).await?.into_iter().partition(is_unfinished);
+    let (unfinished_runs, mut expired_locks): (Vec<_>, Vec<_>) = LockObject::list(bucket)
+        .await?
+        .into_iter()
+        .partition(is_unfinished);
     expired_locks.retain(|lock| !lock.is_active(env.clock.wall_ms()));
 
     let needed_objects = ReferencedObjects::collect(bucket, &retained_backups).await?;
@@ -120,7 +128,9 @@ async fn prune_backups(
                 .contains_key(archive::RemotePartition::prefix_of(name))
     });
     // The command of release 0.4.0 takes no lock.
-    let may_be_unlocked = backups.last().is_some_and(|backup| backup.moment_ms.is_none());
+    let may_be_unlocked = backups
+        .last()
+        .is_some_and(|backup| backup.moment_ms.is_none());
     // Objects that no backup lists may belong to an unfinished run, so only those of the expired backups are deleted.
     if may_be_unlocked || !unfinished_runs.is_empty() {
         let expired_objects = ReferencedObjects::collect(bucket, &expired_backups).await?;
@@ -130,11 +140,17 @@ async fn prune_backups(
     if mode == PruneMode::Delete {
         bucket
             .delete(&Vec::from_iter(
-                expired_backups.iter().map(|backup| index_object_name(&backup.id)),
+                expired_backups
+                    .iter()
+                    .map(|backup| index_object_name(&backup.id)),
             ))
             .await?;
         bucket.delete(&unused_objects).await?;
-        bucket.delete(&Vec::from_iter(expired_locks.into_iter().map(|lock| lock.name))).await?;
+        bucket
+            .delete(&Vec::from_iter(
+                expired_locks.into_iter().map(|lock| lock.name),
+            ))
+            .await?;
     }
     Ok(PruneReport {
         backups: backups

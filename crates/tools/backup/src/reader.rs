@@ -57,8 +57,12 @@ pub(crate) async fn list_objects(
 ) -> Result<Vec<ManifestEntry>, BackupError> {
     let object_prefix = partition.object_prefix(bucket);
     let listing = async {
-        let Some(name) = &partition.manifest else { return Ok(Vec::new()) };
-        object_prefix.entries(&*object_prefix.get_manifest(name).await?, partition.start).await
+        let Some(name) = &partition.manifest else {
+            return Ok(Vec::new());
+        };
+        object_prefix
+            .entries(&*object_prefix.get_manifest(name).await?, partition.start)
+            .await
     };
     let entries = match listing.await {
         Err(error @ (BucketError::Missing(_) | BucketError::Damaged(_))) => {
@@ -72,9 +76,15 @@ pub(crate) async fn list_objects(
         result => result?,
     };
 
-    let contiguous_end = entries.iter().fold(partition.start, |contiguous_end, entry| {
-        if entry.first <= contiguous_end { entry.end } else { contiguous_end }
-    });
+    let contiguous_end = entries
+        .iter()
+        .fold(partition.start, |contiguous_end, entry| {
+            if entry.first <= contiguous_end {
+                entry.end
+            } else {
+                contiguous_end
+            }
+        });
     if contiguous_end != partition.end {
         return Err(malformed(format_args!(
             "the objects end at offset {contiguous_end}, and not at {}",
@@ -141,7 +151,9 @@ impl<'a> PartitionReader<'a> {
                     env::spawn(async move { object_prefix.get_object(&entry).await }),
                 ));
             }
-            let Some((entry, download)) = self.downloads.pop_front() else { return Ok(None) };
+            let Some((entry, download)) = self.downloads.pop_front() else {
+                return Ok(None);
+            };
 
             let offsets =
                 entry.first.max(self.saved_partition.start)..entry.end.min(self.offsets.end);
@@ -166,7 +178,10 @@ impl<'a> PartitionReader<'a> {
     /// Updates the set of open transactions and the last batch header from the batches in `bytes`.
     fn track_transactions(&mut self, bytes: &[u8]) {
         for header in batches(bytes).flatten().map(|batch| batch.header) {
-            match header.producer_id.filter(|_| header.attributes.is_transactional()) {
+            match header
+                .producer_id
+                .filter(|_| header.attributes.is_transactional())
+            {
                 Some(id) if header.attributes.is_control() => self.open_transactions.remove(&id),
                 Some(id) => self.open_transactions.insert(id, header.producer_epoch),
                 None => None,
@@ -186,7 +201,9 @@ impl<'a> PartitionReader<'a> {
         if self.on_loss == OnLostObject::Fail || !error.is_lost_object() {
             return Err(error);
         }
-        let SavedPartition { topic, partition, .. } = self.saved_partition;
+        let SavedPartition {
+            topic, partition, ..
+        } = self.saved_partition;
         self.loss_messages.push(format!(
             "{topic}-{partition} lacks the offsets {} to {}: {error}",
             offsets.start,
@@ -194,7 +211,9 @@ impl<'a> PartitionReader<'a> {
         ));
 
         // No batch has been read yet, so no transaction is known to be open.
-        let Some(last) = self.last_header else { return Ok(Bytes::new()) };
+        let Some(last) = self.last_header else {
+            return Ok(Bytes::new());
+        };
         let mut markers = TxnMarkerBuilder {
             bytes: Vec::new(),
             next_offset: Offset(offsets.start),
@@ -218,7 +237,9 @@ impl<'a> PartitionReader<'a> {
 
 /// Drops the leading batches that lie wholly below `offset`, and returns the others.
 pub(crate) fn batches_from_offset(bytes: &Bytes, offset: Offset) -> Bytes {
-    let skipped = batches(bytes).flatten().take_while(|batch| batch.header.next_offset() <= offset);
+    let skipped = batches(bytes)
+        .flatten()
+        .take_while(|batch| batch.header.next_offset() <= offset);
     bytes.slice(skipped.map(|batch| batch.bytes.len()).sum::<usize>()..)
 }
 
@@ -246,14 +267,22 @@ impl TxnMarkerBuilder {
         result: TransactionResult,
     ) -> Result<(), BackupError> {
         let committed = result == TransactionResult::Commit;
-        let marker = EndTxnMarker { committed, coordinator_epoch: 0 };
+        let marker = EndTxnMarker {
+            committed,
+            coordinator_epoch: 0,
+        };
         let mut batch = BatchBuilder::new(records::Codec::None)
             .base_offset(self.next_offset)
             .leader_epoch(self.leader_epoch)
             .producer(producer_id, producer_epoch, -1)
             .transactional()
             .control();
-        batch.push(self.timestamp, Some(&marker.kind().key()), Some(&marker.value()), &[]);
+        batch.push(
+            self.timestamp,
+            Some(&marker.kind().key()),
+            Some(&marker.value()),
+            &[],
+        );
 
         self.bytes.extend(batch.build().map_err(malformed)?);
         self.next_offset = self.next_offset.next();

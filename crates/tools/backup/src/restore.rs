@@ -23,7 +23,10 @@ pub async fn verify_partition(
         if let Some(name) = &saved_partition.manifest {
             let object_prefix = saved_partition.object_prefix(bucket);
             object_prefix
-                .entries(&*object_prefix.get_manifest(name).await?, saved_partition.start)
+                .entries(
+                    &*object_prefix.get_manifest(name).await?,
+                    saved_partition.start,
+                )
                 .await?;
         }
 
@@ -71,7 +74,8 @@ pub async fn restore_log(
     let restore = async {
         // Nothing is restored yet, so the log has to begin at the backup's start offset.
         if log.log_end().0 <= saved_partition.start {
-            log.truncate_fully_and_start_at(Offset(saved_partition.start)).map_err(log_error)?;
+            log.truncate_fully_and_start_at(Offset(saved_partition.start))
+                .map_err(log_error)?;
         }
 
         let mut reader = PartitionReader::open(

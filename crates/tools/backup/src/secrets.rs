@@ -58,8 +58,10 @@ impl Encryption {
         password: &str,
         bytes: &mut Vec<u8>,
     ) -> Result<Encryption, BackupError> {
-        let encryption =
-            Encryption { salt: Uuid::from_bytes(env.random.id()), rounds: PBKDF2_ROUNDS };
+        let encryption = Encryption {
+            salt: Uuid::from_bytes(env.random.id()),
+            rounds: PBKDF2_ROUNDS,
+        };
         // The new salt gives a key that is used only once, so a zero nonce is safe.
         encryption
             .derive_key(password)?
@@ -91,7 +93,9 @@ impl Encryption {
             password.as_bytes(),
             &mut key,
         );
-        Ok(LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &key).map_err(malformed)?))
+        Ok(LessSafeKey::new(
+            UnboundKey::new(&AES_256_GCM, &key).map_err(malformed)?,
+        ))
     }
 }
 

@@ -45,7 +45,11 @@ pub(crate) fn matches_any_glob(patterns: &[String], name: &str) -> bool {
 
 impl std::fmt::Display for TopicSelection {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let topics = if self.topics.is_empty() { "*".to_owned() } else { self.topics.join(",") };
+        let topics = if self.topics.is_empty() {
+            "*".to_owned()
+        } else {
+            self.topics.join(",")
+        };
         if self.excluded.is_empty() {
             f.write_str(&topics)
         } else {

@@ -62,11 +62,14 @@ impl OffsetSnapshot {
     /// This applies only to a partition whose first leader has reported. If that report omits the partition, the leader did not know it yet, so it had no records. Reported offsets overwrite these entries later.
     fn record_new_partitions(&mut self, image_before: &Image, reports: &OffsetReports) {
         for topic in self.image.topics() {
-            let count_before =
-                image_before.topic_by_id(topic.id).map_or(0, |topic| topic.partitions.len());
+            let count_before = image_before
+                .topic_by_id(topic.id)
+                .map_or(0, |topic| topic.partitions.len());
             for (partition_index, partition) in (0..).zip(&topic.partitions).skip(count_before) {
                 if partition.leader_epoch.0 == 0
-                    && partition.leader.is_some_and(|leader| reports.contains_key(&leader))
+                    && partition
+                        .leader
+                        .is_some_and(|leader| reports.contains_key(&leader))
                 {
                     self.offsets.insert((topic.id.0, partition_index), 0..0);
                 }
@@ -79,7 +82,12 @@ impl OffsetSnapshot {
     /// A durable topic that had records and is now deleted goes into `deleted_topics`. `image_before` is the metadata from before the pause.
     fn record_reported_offsets(&mut self, image_before: &Image, reports: &OffsetReports) {
         let mut uncertain_keys = Vec::new();
-        for &PausedPartition { leader_partition, start, end } in reports.values().flatten() {
+        for &PausedPartition {
+            leader_partition,
+            start,
+            end,
+        } in reports.values().flatten()
+        {
             let key = (leader_partition.topic.0, leader_partition.partition);
             let partition = self
                 .image
@@ -113,7 +121,10 @@ impl OffsetSnapshot {
 
 /// Whether a topic has to outlast a restart. A transient queue may lose its messages at any time.
 pub(crate) fn is_durable(image: &Image, topic: TopicId) -> bool {
-    let queue = image.topology().queue_of(topic).filter(|queue| queue.owns_topic);
+    let queue = image
+        .topology()
+        .queue_of(topic)
+        .filter(|queue| queue.owns_topic);
     queue.is_none_or(|queue| queue.declaration.is_durable && queue.declaration.owner.is_none())
 }
 
@@ -126,24 +137,32 @@ async fn pause_and_collect_offsets(
     max_pause: Duration,
 ) -> Result<OffsetReports, BackupError> {
     let token = client.cluster.env().random.next_u64();
-    let request = BackupRequest::Pause { token, time_max: max_pause }.encode();
+    let request = BackupRequest::Pause {
+        token,
+        time_max: max_pause,
+    }
+    .encode();
     // A node resumes by itself after `max_pause`. Waiting only half of that leaves time to send `Resume`.
-    let pause_calls = Vec::from_iter(
-        nodes
-            .iter()
-            .map(|node| timeout(max_pause / 2, client.call_node::<()>(*node, request.clone()))),
-    );
+    let pause_calls = Vec::from_iter(nodes.iter().map(|node| {
+        timeout(
+            max_pause / 2,
+            client.call_node::<()>(*node, request.clone()),
+        )
+    }));
     let pause_responses = join_all(pause_calls).await;
 
     let request = BackupRequest::Resume(token).encode();
     let resume_calls = Vec::from_iter(
-        nodes.iter().map(|node| timeout(RESUME_TIMEOUT, client.call_node(*node, request.clone()))),
+        nodes
+            .iter()
+            .map(|node| timeout(RESUME_TIMEOUT, client.call_node(*node, request.clone()))),
     );
     let resume_responses = join_all(resume_calls).await;
 
     let mut reports = OffsetReports::new();
-    for (node, responses) in
-        nodes.into_iter().zip(pause_responses.into_iter().zip(resume_responses))
+    for (node, responses) in nodes
+        .into_iter()
+        .zip(pause_responses.into_iter().zip(resume_responses))
     {
         match responses {
             (Some(Ok(())), Some(Ok(report))) => drop(reports.insert(node, report)),

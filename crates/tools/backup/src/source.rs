@@ -102,8 +102,9 @@ impl<'a> ClusterClient<'a> {
     /// Fetches the current metadata from the controller, and caches it for finding leaders.
     #[env::boxed]
     pub(crate) async fn fetch_image(&self) -> Result<Arc<Image>, BackupError> {
-        let records: Vec<MetadataRecord> =
-            self.call_controller(BackupRequest::Metadata.encode()).await?;
+        let records: Vec<MetadataRecord> = self
+            .call_controller(BackupRequest::Metadata.encode())
+            .await?;
         let image = Arc::new(Image::default().try_apply(&records).map_err(malformed)?.0);
         *self.cached_image.lock() = image.clone();
         Ok(image)
@@ -118,7 +119,11 @@ impl<'a> ClusterClient<'a> {
         loop {
             let attempt = async {
                 self.cluster.refresh_brokers().await?;
-                send_request(&self.cluster.connect_to_controller().await?, request.clone()).await
+                send_request(
+                    &self.cluster.connect_to_controller().await?,
+                    request.clone(),
+                )
+                .await
             };
             match attempt.await {
                 Err(error) => {
@@ -140,18 +145,23 @@ impl<'a> ClusterClient<'a> {
         let mut image = self.cached_image.lock().clone();
         let mut backoff = self.backoff(*self.leader_retry_timeout.lock());
         loop {
-            let Some(topic_image) = image.topic_by_id(topic) else { return Ok(None) };
-            let leader = topic_image.partition(partition).and_then(|partition| partition.leader);
+            let Some(topic_image) = image.topic_by_id(topic) else {
+                return Ok(None);
+            };
+            let leader = topic_image
+                .partition(partition)
+                .and_then(|partition| partition.leader);
             let leader = leader.ok_or_else(|| {
-                BackupError::Rejected(
-                    Kind::Unavailable
-                        .error(format_args!("{}-{partition} has no leader", topic_image.name)),
-                )
+                BackupError::Rejected(Kind::Unavailable.error(format_args!(
+                    "{}-{partition} has no leader",
+                    topic_image.name
+                )))
             });
 
             match async { self.call_node(leader?, request.clone()).await }.await {
                 Err(error) => {
-                    self.wait_before_retry(error, &mut backoff, &self.leader_retry_timeout).await?;
+                    self.wait_before_retry(error, &mut backoff, &self.leader_retry_timeout)
+                        .await?;
                 }
                 response => return response.map(Some),
             }
@@ -211,7 +221,8 @@ impl<'a> ClusterClient<'a> {
             last: copy.last,
             is_old,
         };
-        self.call_leader(topic, copy.partition, request.encode()).await
+        self.call_leader(topic, copy.partition, request.encode())
+            .await
     }
 }
 
@@ -228,7 +239,9 @@ async fn send_request<T: DeserializeOwned>(
     connection: &Connection,
     request: Vec<u8>,
 ) -> Result<T, BackupError> {
-    let response = connection.send_node_request(request, REQUEST_TIMEOUT).await?;
+    let response = connection
+        .send_node_request(request, REQUEST_TIMEOUT)
+        .await?;
     if let Some(bytes) = response.strip_prefix(&[0]) {
         return postcard::from_bytes(bytes).map_err(|_| {
             malformed("the node's answer cannot be read; use the release that the cluster runs")

@@ -69,7 +69,9 @@ impl DeadLetter {
             group: header_text("group").map(str::to_owned),
             delivery_count: header_text("delivery.count").and_then(|count| count.parse().ok()),
             reason: header_text("message").map(str::to_owned),
-            is_settled: ledger.settled_offsets.contains(record.partition, record.offset.0),
+            is_settled: ledger
+                .settled_offsets
+                .contains(record.partition, record.offset.0),
             record,
         })
     }
@@ -77,19 +79,30 @@ impl DeadLetter {
     /// Identifies this dead letter within its topic.
     #[must_use]
     pub fn id(&self) -> DeadLetterId {
-        (self.record.partition, self.record.offset.0, self.record.timestamp.0)
+        (
+            self.record.partition,
+            self.record.offset.0,
+            self.record.timestamp.0,
+        )
     }
 
     /// The topic, partition and offset of the record that has failed.
     #[must_use]
     pub fn source_position(&self) -> SourcePosition {
-        (self.source.topic.clone(), self.source.partition, self.source_offset.0)
+        (
+            self.source.topic.clone(),
+            self.source.partition,
+            self.source_offset.0,
+        )
     }
 
     /// Whether the dead letter has the header that only the broker may write (its stamp), which proves where the record came from.
     #[must_use]
     pub fn is_stamped(&self) -> bool {
-        self.record.headers.iter().any(|header| header.name == DEAD_LETTER_SOURCES)
+        self.record
+            .headers
+            .iter()
+            .any(|header| header.name == DEAD_LETTER_SOURCES)
     }
 
     /// Whether the dead letter has a copy of the failed record. Otherwise that record has to be read from its source partition.
@@ -101,7 +114,8 @@ impl DeadLetter {
     /// The copy of the original record, without the headers that the broker has added. `None` if the dead letter has no copy.
     fn copy_of_original(&self) -> Option<ConsumedRecord> {
         let mut copy = self.has_copy().then(|| self.record.clone())?;
-        copy.headers.retain(|header| !header.name.starts_with(ERROR_HEADER_PREFIX));
+        copy.headers
+            .retain(|header| !header.name.starts_with(ERROR_HEADER_PREFIX));
         Some(copy)
     }
 }
@@ -125,7 +139,13 @@ impl DeadLetterReader {
         select_range: impl FnMut(PartitionRange) -> Option<PartitionRange>,
     ) -> Result<DeadLetterReader, Error> {
         let topic = cluster.topic(topic).await?;
-        let all_partitions = || topic.partitions.iter().map(|partition| partition.id).collect();
+        let all_partitions = || {
+            topic
+                .partitions
+                .iter()
+                .map(|partition| partition.id)
+                .collect()
+        };
         let partition_indexes: Vec<i32> =
             partition.map_or_else(all_partitions, |index| vec![index]);
         let topic_partitions: Vec<_> = partition_indexes
@@ -134,9 +154,15 @@ impl DeadLetterReader {
             .collect();
         let log_ranges = list_log_ranges(cluster, &topic_partitions).await?;
         let ledger = Ledger::load(cluster, &topic, &log_ranges).await?;
-        let reader =
-            RangeReader::new(cluster, log_ranges.into_iter().filter_map(select_range).collect());
-        Ok(DeadLetterReader { reader, ledger, treats_expired_as_settled: false })
+        let reader = RangeReader::new(
+            cluster,
+            log_ranges.into_iter().filter_map(select_range).collect(),
+        );
+        Ok(DeadLetterReader {
+            reader,
+            ledger,
+            treats_expired_as_settled: false,
+        })
     }
 
     /// Counts the dead letters in `consumed` as settled, because they have left their AMQP queue.
@@ -144,7 +170,9 @@ impl DeadLetterReader {
         self.treats_expired_as_settled = consumed.includes_expired;
         let ranges = consumed.offsets.into_iter();
         for (partition, offsets) in ranges.filter(|(_, offsets)| !offsets.is_empty()) {
-            self.ledger.settled_offsets.add(partition, offsets.start, offsets.end);
+            self.ledger
+                .settled_offsets
+                .add(partition, offsets.start, offsets.end);
         }
     }
 
@@ -152,7 +180,9 @@ impl DeadLetterReader {
     ///
     /// Returns `None` at the end, and `Some(None)` for a record that is not a dead letter.
     pub async fn read_next(&mut self) -> Result<Option<Option<DeadLetter>>, Error> {
-        let Some(record) = self.reader.next_record().await? else { return Ok(None) };
+        let Some(record) = self.reader.next_record().await? else {
+            return Ok(None);
+        };
         let Some(mut dead_letter) = DeadLetter::parse(record, &self.ledger) else {
             return Ok(Some(None));
         };
@@ -185,7 +215,10 @@ impl OriginalFinder {
     /// Creates a finder that also sees uncommitted records. It reads nothing yet.
     #[must_use]
     pub fn new(cluster: &Cluster) -> OriginalFinder {
-        OriginalFinder { cluster: cluster.clone(), reader: RangeReader::new(cluster, Vec::new()) }
+        OriginalFinder {
+            cluster: cluster.clone(),
+            reader: RangeReader::new(cluster, Vec::new()),
+        }
     }
 
     /// The original record of a dead letter: its copy, or else the record in the source partition. `None` if that is deleted.
@@ -202,10 +235,14 @@ impl OriginalFinder {
 
     /// Whether the topic of the failed record was deleted and created again since the dead letter was written. False if the dead letter has no topic id to compare, or the topic does not exist.
     async fn is_source_recreated(&self, dead_letter: &DeadLetter) -> Result<bool, Error> {
-        let Some(original_topic_id) = &dead_letter.source_topic_id else { return Ok(false) };
+        let Some(original_topic_id) = &dead_letter.source_topic_id else {
+            return Ok(false);
+        };
         match self.cluster.topic(&dead_letter.source.topic).await {
             Err(ClientError::UnknownTopic { .. }) => Ok(false),
-            metadata => Ok(metadata?.id.is_some_and(|id| id.to_string() != *original_topic_id)),
+            metadata => Ok(metadata?
+                .id
+                .is_some_and(|id| id.to_string() != *original_topic_id)),
         }
     }
 
@@ -214,7 +251,11 @@ impl OriginalFinder {
         &mut self,
         dead_letter: &DeadLetter,
     ) -> Result<Option<ConsumedRecord>, Error> {
-        let DeadLetter { source, source_offset: offset, .. } = dead_letter;
+        let DeadLetter {
+            source,
+            source_offset: offset,
+            ..
+        } = dead_letter;
         if self.is_source_recreated(dead_letter).await? {
             // The offset would now name an unrelated record.
             return Ok(None);
@@ -227,11 +268,18 @@ impl OriginalFinder {
             return Ok(None);
         }
 
-        match list_log_ranges(&self.cluster, std::slice::from_ref(source)).await?.pop() {
+        match list_log_ranges(&self.cluster, std::slice::from_ref(source))
+            .await?
+            .pop()
+        {
             Some((topic_partition, log_range)) if log_range.contains(offset) => {
                 self.reader.seek((topic_partition, *offset..log_range.end));
                 // If the log has a gap at this offset, the fetch returns a later record.
-                Ok(self.reader.next_record().await?.filter(|record| record.offset == *offset))
+                Ok(self
+                    .reader
+                    .next_record()
+                    .await?
+                    .filter(|record| record.offset == *offset))
             }
             _ => Ok(None),
         }

@@ -26,12 +26,16 @@ impl LeaderEpochs {
                 .iter()
                 .map(|(topic_partition, _)| (topic_partition.clone(), OffsetSpec::Latest)),
         );
-        let log_ends =
-            Admin::new(cluster).list_offsets(Isolation::ReadUncommitted, &requests).await?;
+        let log_ends = Admin::new(cluster)
+            .list_offsets(Isolation::ReadUncommitted, &requests)
+            .await?;
         let current_epochs = log_ends
             .iter()
             .filter_map(|end| Some((end.topic_partition.partition, end.leader_epoch?.0)));
-        Ok(LeaderEpochs { current_epochs: current_epochs.collect(), end_offsets: BTreeMap::new() })
+        Ok(LeaderEpochs {
+            current_epochs: current_epochs.collect(),
+            end_offsets: BTreeMap::new(),
+        })
     }
 
     pub fn current_epoch(&self, partition: i32) -> Option<i32> {

@@ -38,21 +38,31 @@ impl OffsetRanges {
     }
 
     pub fn contains(&self, partition: i32, offset: i64) -> bool {
-        self.last_range_at_or_before(partition, offset).is_some_and(|(_, end)| offset < end)
+        self.last_range_at_or_before(partition, offset)
+            .is_some_and(|(_, end)| offset < end)
     }
 
     /// Counts how many of `offsets` the set contains for this partition.
     pub fn count_contained(&self, partition: i32, offsets: &Range<i64>) -> i64 {
-        let ranges = self.0.range((partition, i64::MIN)..(partition, offsets.end));
+        let ranges = self
+            .0
+            .range((partition, i64::MIN)..(partition, offsets.end));
         let overlaps = ranges.map(|((_, first), end)| {
-            offsets.end.min(*end).saturating_sub(offsets.start.max(*first)).max(0)
+            offsets
+                .end
+                .min(*end)
+                .saturating_sub(offsets.start.max(*first))
+                .max(0)
         });
         overlaps.sum()
     }
 
     /// Returns the first offset and the end of the last range that begins at or before `offset`.
     fn last_range_at_or_before(&self, partition: i32, offset: i64) -> Option<(i64, i64)> {
-        let last = self.0.range((partition, i64::MIN)..=(partition, offset)).next_back();
+        let last = self
+            .0
+            .range((partition, i64::MIN)..=(partition, offset))
+            .next_back();
         last.map(|((_, first), end)| (*first, *end))
     }
 }
@@ -60,7 +70,11 @@ impl OffsetRanges {
 /// Parses `PARTITION FIRST END`, the part of a ledger key after the topic id.
 pub(crate) fn parse_range(text: &str) -> Option<(i32, i64, i64)> {
     let mut words = text.split(' ');
-    Some((words.next()?.parse().ok()?, words.next()?.parse().ok()?, words.next()?.parse().ok()?))
+    Some((
+        words.next()?.parse().ok()?,
+        words.next()?.parse().ok()?,
+        words.next()?.parse().ok()?,
+    ))
 }
 
 /// Which dead letters of one topic are settled (redriven or discarded), as read from the compacted ledger topic.
@@ -83,7 +97,10 @@ impl Ledger {
         topic: &Topic,
         log_ranges: &[PartitionRange],
     ) -> Result<Ledger, Error> {
-        let key_prefix = topic.id.map_or_else(|| topic.name.to_string(), |id| id.to_string()) + " ";
+        let key_prefix = topic
+            .id
+            .map_or_else(|| topic.name.to_string(), |id| id.to_string())
+            + " ";
         let leader_epochs = LeaderEpochs::fetch(cluster, log_ranges).await?;
         let mut ledger = Ledger {
             key_prefix,
@@ -102,17 +119,26 @@ impl Ledger {
         let mut reader = RangeReader::new(cluster, ledger_range);
         while let Some(record) = reader.next_record().await? {
             let key = record.key.unwrap_or_default();
-            let Some((partition, first, end)) = ledger.parse_key(&key) else { continue };
+            let Some((partition, first, end)) = ledger.parse_key(&key) else {
+                continue;
+            };
             let is_below_log_start = log_ranges.iter().any(|(topic_partition, offsets)| {
                 topic_partition.partition == partition && end <= offsets.start.0
             });
             if is_below_log_start {
-                ledger.obsolete_keys.insert(Bytes::copy_from_slice(&key), record.value.is_some());
+                ledger
+                    .obsolete_keys
+                    .insert(Bytes::copy_from_slice(&key), record.value.is_some());
             } else if record.value.is_some() {
-                let epoch_header =
-                    record.headers.iter().find(|header| header.name == LEADER_EPOCH_HEADER);
+                let epoch_header = record
+                    .headers
+                    .iter()
+                    .find(|header| header.name == LEADER_EPOCH_HEADER);
                 let epoch = epoch_header.and_then(|header| {
-                    std::str::from_utf8(header.value.as_deref()?).ok()?.parse().ok()
+                    std::str::from_utf8(header.value.as_deref()?)
+                        .ok()?
+                        .parse()
+                        .ok()
                 });
                 // After a log truncation, other dead letters reuse the offsets past the epoch's end.
                 let epoch_end = ledger
@@ -130,7 +156,11 @@ impl Ledger {
 
     /// Returns the partition, first offset and end offset that a key names. `None` if the key is malformed, or for another topic.
     fn parse_key(&self, key: &[u8]) -> Option<(i32, i64, i64)> {
-        parse_range(std::str::from_utf8(key).ok()?.strip_prefix(&self.key_prefix)?)
+        parse_range(
+            std::str::from_utf8(key)
+                .ok()?
+                .strip_prefix(&self.key_prefix)?,
+        )
     }
 
     /// Creates the ledger topic, which records the dead letters that were redriven or discarded, unless it exists.
@@ -163,19 +193,28 @@ impl Ledger {
         offsets: &OffsetRanges,
         outcome: &'static str,
     ) -> Vec<NewRecord> {
-        let ledger_record =
-            |key: Bytes| NewRecord::new(LEDGER_TOPIC, outcome).with_key(key).to_partition(0);
+        let ledger_record = |key: Bytes| {
+            NewRecord::new(LEDGER_TOPIC, outcome)
+                .with_key(key)
+                .to_partition(0)
+        };
         let obsolete_keys = std::mem::take(&mut self.obsolete_keys).into_iter();
         let tombstones = obsolete_keys
             .filter(|(_, is_in_ledger)| *is_in_ledger)
-            .map(|(key, _)| NewRecord { value: None, ..ledger_record(key) });
+            .map(|(key, _)| NewRecord {
+                value: None,
+                ..ledger_record(key)
+            });
         let additions = offsets.0.iter().map(|((partition, first), end)| {
             let epoch_header = |epoch: i32| RecordHeader {
                 name: LEADER_EPOCH_HEADER.to_owned(),
                 value: Some(epoch.to_string().into()),
             };
-            let headers =
-                Vec::from_iter(self.leader_epochs.current_epoch(*partition).map(epoch_header));
+            let headers = Vec::from_iter(
+                self.leader_epochs
+                    .current_epoch(*partition)
+                    .map(epoch_header),
+            );
             NewRecord {
                 headers,
                 ..ledger_record(format!("{}{partition} {first} {end}", self.key_prefix).into())

@@ -20,7 +20,11 @@ impl RateLimiter {
     #[must_use]
     pub fn new(env: &Env, rate: Option<NonZeroU32>) -> RateLimiter {
         let interval = rate.map_or(Duration::ZERO, |rate| Duration::from_secs(1) / rate.get());
-        RateLimiter { env: env.clone(), interval, next_due: env.clock.monotonic() }
+        RateLimiter {
+            env: env.clone(),
+            interval,
+            next_due: env.clock.monotonic(),
+        }
     }
 
     /// Waits until the next dead letter is due.

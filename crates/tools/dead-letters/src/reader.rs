@@ -35,7 +35,9 @@ pub(crate) async fn list_log_ranges(
             .iter()
             .map(|topic_partition| (topic_partition.clone(), spec))
             .collect();
-        admin.list_offsets(Isolation::ReadUncommitted, &requests).await
+        admin
+            .list_offsets(Isolation::ReadUncommitted, &requests)
+            .await
     };
     let starts = list_offsets(OffsetSpec::Earliest).await?;
     let ends = list_offsets(OffsetSpec::Latest).await?;
@@ -62,7 +64,11 @@ impl RangeReader {
             ..ConsumerOptions::default()
         };
         let consumer = Consumer::new(cluster, options);
-        RangeReader { consumer, unfetched_ranges: ranges.into(), buffered_records: VecDeque::new() }
+        RangeReader {
+            consumer,
+            unfetched_ranges: ranges.into(),
+            buffered_records: VecDeque::new(),
+        }
     }
 
     /// Discards what is unread, and reads only `range` from now on.
@@ -77,8 +83,10 @@ impl RangeReader {
         topic_partition: &TopicPartition,
         offset: Offset,
     ) -> Option<&ConsumedRecord> {
-        let index =
-            self.buffered_records.binary_search_by_key(&offset, |record| record.offset).ok()?;
+        let index = self
+            .buffered_records
+            .binary_search_by_key(&offset, |record| record.offset)
+            .ok()?;
         self.buffered_records.get(index).filter(|record| {
             record.topic == topic_partition.topic && record.partition == topic_partition.partition
         })
@@ -99,8 +107,10 @@ impl RangeReader {
 
     /// Estimates how many records were not returned yet. Gaps in the offsets count as records.
     pub fn unread_count(&self) -> u64 {
-        let range_lengths =
-            self.unfetched_ranges.iter().map(|(_, range)| (range.end - range.start).max(0));
+        let range_lengths = self
+            .unfetched_ranges
+            .iter()
+            .map(|(_, range)| (range.end - range.start).max(0));
         range_lengths.sum::<i64>().unsigned_abs() + self.buffered_records.len() as u64
     }
 
@@ -109,7 +119,9 @@ impl RangeReader {
     pub async fn next_record(&mut self) -> Result<Option<ConsumedRecord>, Error> {
         let mut deadline = Deadline::after(STALL_TIMEOUT);
         while self.buffered_records.is_empty() {
-            let Some((topic_partition, range)) = self.unfetched_ranges.front_mut() else { break };
+            let Some((topic_partition, range)) = self.unfetched_ranges.front_mut() else {
+                break;
+            };
             if range.is_empty() {
                 self.unfetched_ranges.pop_front();
                 continue;
@@ -122,8 +134,12 @@ impl RangeReader {
             }
 
             let records = self.consumer.poll(POLL_TIMEOUT).await?.into_iter();
-            self.buffered_records.extend(records.filter(|record| range.contains(&record.offset)));
-            match self.consumer.state(topic_partition).filter(|state| state.position > range.start)
+            self.buffered_records
+                .extend(records.filter(|record| range.contains(&record.offset)));
+            match self
+                .consumer
+                .state(topic_partition)
+                .filter(|state| state.position > range.start)
             {
                 Some(state) => {
                     range.start = state.position;

@@ -185,7 +185,9 @@ impl<'a> SettlementRun<'a> {
         if let SettleAction::Redrive { target_topic } = self.action
             && !self.sent_records.contains(&source_position)
         {
-            let Some(original) = self.find_record_to_redrive(&dead_letter, target_topic).await?
+            let Some(original) = self
+                .find_record_to_redrive(&dead_letter, target_topic)
+                .await?
             else {
                 return Ok(());
             };
@@ -193,7 +195,9 @@ impl<'a> SettlementRun<'a> {
             let original =
                 with_original_id(original, &dead_letter.source, dead_letter.source_offset);
             let mut record = NewRecord {
-                partition: target_topic.is_none().then_some(dead_letter.source.partition),
+                partition: target_topic
+                    .is_none()
+                    .then_some(dead_letter.source.partition),
                 topic: target_topic.map_or(dead_letter.source.topic, Into::into),
                 // With its old timestamp, retention could delete it at once.
                 timestamp: None,
@@ -215,8 +219,14 @@ impl<'a> SettlementRun<'a> {
             }
         }
 
-        let ConsumedRecord { partition, offset, .. } = dead_letter.record;
-        self.pending.push(PendingDeadLetter { partition, offset, delivery });
+        let ConsumedRecord {
+            partition, offset, ..
+        } = dead_letter.record;
+        self.pending.push(PendingDeadLetter {
+            partition,
+            offset,
+            delivery,
+        });
         Ok(())
     }
 
@@ -228,7 +238,12 @@ impl<'a> SettlementRun<'a> {
         let mut settled_offsets = OffsetRanges::default();
         let mut settled_count = 0;
         let mut first_error = None;
-        for PendingDeadLetter { partition, offset, delivery } in std::mem::take(&mut self.pending) {
+        for PendingDeadLetter {
+            partition,
+            offset,
+            delivery,
+        } in std::mem::take(&mut self.pending)
+        {
             match delivery {
                 Some(delivery) => {
                     if let Err(error) = await_until(self.send_deadline, delivery.wait()).await {
@@ -246,11 +261,15 @@ impl<'a> SettlementRun<'a> {
 
         if !self.dry_run {
             // A new producer, because unacknowledged records may have used up the buffer of the first.
-            let options = ProducerOptions { create_topics: false, ..ProducerOptions::default() };
+            let options = ProducerOptions {
+                create_topics: false,
+                ..ProducerOptions::default()
+            };
             let producer = Producer::new(&self.cluster, options);
             let mut deliveries = Vec::new();
-            for ledger_record in
-                reader.ledger.build_records(&settled_offsets, self.action.outcome())
+            for ledger_record in reader
+                .ledger
+                .build_records(&settled_offsets, self.action.outcome())
             {
                 deliveries.push(producer.send(ledger_record).await?);
             }
@@ -270,9 +289,9 @@ async fn await_until<T>(
     operation: impl Future<Output = Result<T, client::ClientError>>,
 ) -> Result<T, Error> {
     match deadline {
-        Some(deadline) => {
-            Ok(timeout_at(deadline, operation).await.ok_or(Error::DeliveryTimedOut)??)
-        }
+        Some(deadline) => Ok(timeout_at(deadline, operation)
+            .await
+            .ok_or(Error::DeliveryTimedOut)??),
         None => Ok(operation.await?),
     }
 }
@@ -286,14 +305,28 @@ fn with_original_id(
     offset: Offset,
 ) -> ConsumedRecord {
     let is_from_source = record.topic == source.topic && record.offset == offset;
-    let headers =
-        || record.headers.iter().map(|header| (header.name.as_bytes(), header.value.as_deref()));
-    if is_from_source && !headers().any(is_id_header) {
-        let id = derived_id(&record.topic, record.partition, offset.0, record.timestamp.0);
-        let id = full_id(&id, [record.key.as_deref(), record.value.as_deref()], headers());
+    let headers = || {
         record
             .headers
-            .push(RecordHeader { name: ORIGINAL_ID_HEADER.to_owned(), value: Some(id.into()) });
+            .iter()
+            .map(|header| (header.name.as_bytes(), header.value.as_deref()))
+    };
+    if is_from_source && !headers().any(is_id_header) {
+        let id = derived_id(
+            &record.topic,
+            record.partition,
+            offset.0,
+            record.timestamp.0,
+        );
+        let id = full_id(
+            &id,
+            [record.key.as_deref(), record.value.as_deref()],
+            headers(),
+        );
+        record.headers.push(RecordHeader {
+            name: ORIGINAL_ID_HEADER.to_owned(),
+            value: Some(id.into()),
+        });
     }
     record
 }

@@ -56,22 +56,31 @@ impl SchemaUnion {
     ///
     /// Returns the layout index of each column, and the first generation that can hold them all. `None` if the layout would get too many columns. The names in `columns` must be distinct, ignoring case.
     pub(crate) fn merge_columns(&mut self, columns: Vec<Column>) -> Option<ColumnMapping> {
-        let new_columns = columns
-            .iter()
-            .filter(|column| !self.columns_by_name.contains_key(&column.name.to_lowercase()));
+        let new_columns = columns.iter().filter(|column| {
+            !self
+                .columns_by_name
+                .contains_key(&column.name.to_lowercase())
+        });
         if self.columns_by_name.len() + new_columns.count() > COLUMNS_MAX {
             return None;
         }
 
         let next_generation = self.layout.generation + 1;
-        let mut mapping = ColumnMapping { generation: 0, indexes: Vec::new() };
+        let mut mapping = ColumnMapping {
+            generation: 0,
+            indexes: Vec::new(),
+        };
         for column in columns {
             let next_index = self.layout.columns.len();
             let (index, last_change_generation) = self
                 .columns_by_name
                 .entry(column.name.to_lowercase())
                 .or_insert((next_index, next_generation));
-            let old_kind = self.layout.columns.get(*index).map(|existing| existing.kind);
+            let old_kind = self
+                .layout
+                .columns
+                .get(*index)
+                .map(|existing| existing.kind);
             let kind = old_kind.map_or(column.kind, |old_kind| common_type(old_kind, column.kind));
 
             if old_kind != Some(kind) {
@@ -108,7 +117,11 @@ pub(crate) fn resolve_name_collisions(mut fields: Vec<Column>) -> Vec<Column> {
     colliding_fields
         .retain(|field| is_reserved(&field.name) || !used_names.insert(field.name.to_lowercase()));
     for field in colliding_fields {
-        let prefix = if is_reserved(&field.name) { "value_" } else { "" };
+        let prefix = if is_reserved(&field.name) {
+            "value_"
+        } else {
+            ""
+        };
         let stem = format!("{prefix}{}", field.name);
         field.name.clone_from(&stem);
         let mut suffix = 1;

@@ -20,19 +20,33 @@ pub(crate) struct Cursor {
 
 impl Display for Cursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}.{}", self.next_offset, self.truncation_check(), self.topic_id.simple())
+        write!(
+            f,
+            "{}.{}.{}",
+            self.next_offset,
+            self.truncation_check(),
+            self.topic_id.simple()
+        )
     }
 }
 
 impl Cursor {
     /// A cursor that no record has moved yet.
     pub(crate) fn new(next_offset: i64, max_timestamp_ms: i64, topic_id: Uuid) -> Cursor {
-        Cursor { next_offset, leader_epoch: None, last_record: None, max_timestamp_ms, topic_id }
+        Cursor {
+            next_offset,
+            leader_epoch: None,
+            last_record: None,
+            max_timestamp_ms,
+            topic_id,
+        }
     }
 
     /// The fields that detect a truncation, as text: `EPOCH_NEWEST`, or `EPOCH_NEWEST_OFFSET_CHECKSUM`.
     pub(crate) fn truncation_check(&self) -> String {
-        let last = self.last_record.map(|(offset, checksum)| format!("_{offset}_{checksum:08x}"));
+        let last = self
+            .last_record
+            .map(|(offset, checksum)| format!("_{offset}_{checksum:08x}"));
         format!(
             "{}_{}{}",
             self.leader_epoch.unwrap_or(-1),
@@ -53,7 +67,10 @@ impl Cursor {
                 [epoch, max_timestamp, offset, checksum] => (
                     epoch,
                     max_timestamp,
-                    Some((offset.parse().ok()?, u32::from_str_radix(checksum, 16).ok()?)),
+                    Some((
+                        offset.parse().ok()?,
+                        u32::from_str_radix(checksum, 16).ok()?,
+                    )),
                 ),
                 _ => return None,
             };

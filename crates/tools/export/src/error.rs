@@ -40,12 +40,22 @@ pub enum ExportError {
         "{place} starts at offset {start}, but the export continues at {next}: the records between were deleted. Give \
          --skip-missing to accept the gap, and export more often or raise retention.ms"
     )]
-    RecordsExpired { place: TopicPartition, next: i64, start: i64 },
+    RecordsExpired {
+        place: TopicPartition,
+        next: i64,
+        start: i64,
+    },
     #[error(
         "the log of {place} was cut at offset {offset} or before, but the export had read up to {next}. {}",
         truncation_advice(names, dir)
     )]
-    LogTruncated { place: TopicPartition, next: i64, offset: i64, dir: PathBuf, names: Vec<String> },
+    LogTruncated {
+        place: TopicPartition,
+        next: i64,
+        offset: i64,
+        dir: PathBuf,
+        names: Vec<String>,
+    },
     #[error("{place} gives no records at offset {next}; 'walser cluster status' may show why")]
     Stuck { place: TopicPartition, next: i64 },
 }
@@ -58,12 +68,17 @@ fn truncation_advice(names: &[String], dir: &Path) -> String {
         [] => return "No file has records beyond the cut, so run the command again".to_owned(),
         [first, _, _, _, ..] => {
             let bookmark = names.last().filter(|name| name.starts_with('_'));
-            let bookmark = bookmark.map(|name| format!(", and {name}")).unwrap_or_default();
+            let bookmark = bookmark
+                .map(|name| format!(", and {name}"))
+                .unwrap_or_default();
             format!("{first} and all later files of records{bookmark}")
         }
         few_names => few_names.join(" and "),
     };
-    format!("Move {file_list} out of {}, and run the command again", dir.display())
+    format!(
+        "Move {file_list} out of {}, and run the command again",
+        dir.display()
+    )
 }
 
 fn disk_advice(error: &io::Error) -> &'static str {
@@ -92,5 +107,8 @@ impl ExportError {
 
 /// Returns a function that wraps an I/O error with the path of the failed operation.
 pub(crate) fn disk_error(path: &Path) -> impl FnOnce(io::Error) -> ExportError {
-    move |source| ExportError::Disk { path: path.to_owned(), source }
+    move |source| ExportError::Disk {
+        path: path.to_owned(),
+        source,
+    }
 }

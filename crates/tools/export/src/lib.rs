@@ -53,5 +53,8 @@ pub async fn run(
 
     let finish_result = reader.sink.finish().await;
     let was_stopped = read_result?;
-    Ok(Progress { was_stopped, ..finish_result? })
+    Ok(Progress {
+        was_stopped,
+        ..finish_result?
+    })
 }

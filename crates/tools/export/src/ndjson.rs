@@ -27,9 +27,14 @@ impl NdjsonBuffer {
     /// Appends a row as one line of JSON. The lines are stored in pages (separate buffers), to avoid copying one large buffer as it grows.
     pub(crate) fn push(&mut self, layout: &ColumnLayout, row: &Row<'_>) {
         // A new page starts when less than a sixteenth of the last one is free, so that a line rarely makes a page reallocate.
-        if self.pages.last().is_none_or(|page| page.len() >= PAGE_BYTES - PAGE_BYTES / 16) {
+        if self
+            .pages
+            .last()
+            .is_none_or(|page| page.len() >= PAGE_BYTES - PAGE_BYTES / 16)
+        {
             // The capacity grows with the buffered bytes, so that a partition with few rows takes little memory.
-            self.pages.push(Vec::with_capacity(PAGE_BYTES.min(2 * self.bytes)));
+            self.pages
+                .push(Vec::with_capacity(PAGE_BYTES.min(2 * self.bytes)));
         }
         if let Some(page) = self.pages.last_mut() {
             let old_len = page.len();
@@ -48,7 +53,11 @@ fn write_line(out: &mut Vec<u8>, layout: &ColumnLayout, row: &Row<'_>) {
     out.extend_from_slice(b",\"headers\":[");
 
     for (index, (name, value)) in row.headers.enumerate() {
-        let prefix: &[u8] = if index == 0 { b"{\"name\":" } else { b",{\"name\":" };
+        let prefix: &[u8] = if index == 0 {
+            b"{\"name\":"
+        } else {
+            b",{\"name\":"
+        };
         write_field(out, prefix, &String::from_utf8_lossy(name));
         write_bytes_field(out, b",\"value", value);
         out.push(b'}');

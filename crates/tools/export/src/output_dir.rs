@@ -114,10 +114,15 @@ impl OutputDir {
     /// The bookmarks are prepared in a staging directory and published with one rename. So after a crash, either all partitions have their start offset or none has.
     pub(crate) fn initialize(&self, start_cursors: &[Cursor]) -> Result<(), ExportError> {
         let disk = &self.disk;
-        let sync_parent = || self.dir.parent().map_or(Ok(()), |parent| disk.sync_dir(parent));
+        let sync_parent = || {
+            self.dir
+                .parent()
+                .map_or(Ok(()), |parent| disk.sync_dir(parent))
+        };
         let prepare = || {
-            for stale_dir in
-                [&self.staging_dir, &self.dir].into_iter().filter(|path| disk.exists(path))
+            for stale_dir in [&self.staging_dir, &self.dir]
+                .into_iter()
+                .filter(|path| disk.exists(path))
             {
                 disk.remove_dir_all(stale_dir)?;
                 sync_parent()?;
@@ -127,7 +132,10 @@ impl OutputDir {
                 .map(|partition| self.staging_dir.join(format!("partition={partition}")));
             for (dir, start) in dirs.clone().zip(start_cursors) {
                 disk.create_dir_all(&dir)?;
-                disk.open(&dir.join(bookmark_name(start.next_offset, start)), OpenMode::CreateNew)?;
+                disk.open(
+                    &dir.join(bookmark_name(start.next_offset, start)),
+                    OpenMode::CreateNew,
+                )?;
             }
 
             dirs.into_iter().try_for_each(|dir| disk.sync_dir(&dir))?;
@@ -159,7 +167,9 @@ impl OutputDir {
         let dir = self.partition_dir(partition);
         self.disk.create_dir_all(&dir).map_err(disk_error(&dir))?;
         for path_to_sync in [&self.dir, &dir] {
-            self.disk.sync_dir(path_to_sync).map_err(disk_error(path_to_sync))?;
+            self.disk
+                .sync_dir(path_to_sync)
+                .map_err(disk_error(path_to_sync))?;
         }
 
         let mut files = Vec::new();
@@ -180,17 +190,27 @@ impl OutputDir {
                     });
                 }
                 Some(FileName::Data(first_offset, _, name_cursor)) => {
-                    files.push(DataFile { first_offset, path, name_cursor });
+                    files.push(DataFile {
+                        first_offset,
+                        path,
+                        name_cursor,
+                    });
                 }
                 None => {}
             }
         }
 
         let read_cursor = |file: DataFile| self.read_file_cursor(&file.path, file.name_cursor);
-        let (cursor, columns) =
-            self.remove_duplicate_files(&files)?.map(read_cursor).transpose()?.unzip();
-        let mut recovered =
-            RecoveredPartition { cursor, bookmark: None, columns: columns.unwrap_or_default() };
+        let (cursor, columns) = self
+            .remove_duplicate_files(&files)?
+            .map(read_cursor)
+            .transpose()?
+            .unzip();
+        let mut recovered = RecoveredPartition {
+            cursor,
+            bookmark: None,
+            columns: columns.unwrap_or_default(),
+        };
         let files_end = recovered.cursor.map(|cursor| cursor.next_offset);
         bookmarks.sort_by_key(|((_, cursor), _)| std::cmp::Reverse(cursor.next_offset));
 
@@ -216,13 +236,18 @@ impl OutputDir {
     fn remove_duplicate_files(&self, files: &[DataFile]) -> Result<Option<DataFile>, ExportError> {
         let mut last_file = None;
         let mut next_file_start = i64::MAX;
-        for duplicates in files.chunk_by(|a, b| a.first_offset == b.first_offset).rev() {
+        for duplicates in files
+            .chunk_by(|a, b| a.first_offset == b.first_offset)
+            .rev()
+        {
             let usable_end = |file: &&DataFile| {
                 file.name_cursor
                     .map(|cursor| cursor.next_offset)
                     .filter(|end| *end <= next_file_start)
             };
-            let Some(longest) = duplicates.iter().max_by_key(usable_end) else { continue };
+            let Some(longest) = duplicates.iter().max_by_key(usable_end) else {
+                continue;
+            };
             for file in duplicates.iter().filter(|file| file.path != longest.path) {
                 self.remove(&file.path).map_err(disk_error(&file.path))?;
             }
@@ -245,7 +270,13 @@ impl OutputDir {
         let mut invalid_names = Vec::new();
         let mut is_below_truncation = false;
         // The names sort by offset, so this visits the newest data file first.
-        for entry in self.disk.read_dir(&dir).map_err(disk_error(&dir))?.into_iter().rev() {
+        for entry in self
+            .disk
+            .read_dir(&dir)
+            .map_err(disk_error(&dir))?
+            .into_iter()
+            .rev()
+        {
             match FileName::parse(&entry.name) {
                 Some(FileName::Bookmark(_, bookmark_cursor))
                     if bookmark_cursor.next_offset > truncation_offset => {}
@@ -253,7 +284,10 @@ impl OutputDir {
                     // The first file that starts below the truncation may still end beyond it. All older files are valid.
                     is_below_truncation = first_offset < truncation_offset;
                     if is_below_truncation
-                        && self.read_file_cursor(&dir.join(&entry.name), name_cursor)?.0.next_offset
+                        && self
+                            .read_file_cursor(&dir.join(&entry.name), name_cursor)?
+                            .0
+                            .next_offset
                             <= truncation_offset
                     {
                         continue;
@@ -268,7 +302,8 @@ impl OutputDir {
 
         if !invalid_names.is_empty() {
             let path = self.bookmark_path(partition, cursor.next_offset, &cursor);
-            self.write_bookmark(partition, &path).map_err(disk_error(&path))?;
+            self.write_bookmark(partition, &path)
+                .map_err(disk_error(&path))?;
         }
 
         invalid_names.reverse();
@@ -289,10 +324,15 @@ impl OutputDir {
         let read_footer = || parquet::read_footer(&*self.disk.open(path, OpenMode::Read)?);
         self.bucket_sync
             .as_ref()
-            .map_or_else(read_footer, |upload| upload.with_downloaded(path, read_footer))
+            .map_or_else(read_footer, |upload| {
+                upload.with_downloaded(path, read_footer)
+            })
             .map_err(|error| match error.kind() {
                 io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => {
-                    ExportError::ForeignFile { path: path.to_owned(), reason: error.to_string() }
+                    ExportError::ForeignFile {
+                        path: path.to_owned(),
+                        reason: error.to_string(),
+                    }
                 }
                 _ => disk_error(path)(error),
             })
@@ -311,7 +351,10 @@ impl OutputDir {
             Format::Ndjson => format!("{first_offset:020}.{cursor}.ndjson"),
         });
         if self.disk.exists(&path) {
-            return Err(io::Error::other(format!("{} exists already", path.display())));
+            return Err(io::Error::other(format!(
+                "{} exists already",
+                path.display()
+            )));
         }
 
         self.bucket_sync
@@ -323,14 +366,18 @@ impl OutputDir {
 
     /// Makes a bookmark, durably.
     pub(crate) fn write_bookmark(&self, partition: usize, path: &Path) -> io::Result<()> {
-        self.bucket_sync.iter().try_for_each(|upload| upload.put_empty(path))?;
+        self.bucket_sync
+            .iter()
+            .try_for_each(|upload| upload.put_empty(path))?;
         self.disk.open(path, OpenMode::Create)?;
         self.disk.sync_dir(&self.partition_dir(partition))
     }
 
     /// Removes a bookmark or a file.
     pub(crate) fn remove(&self, path: &Path) -> io::Result<()> {
-        self.bucket_sync.iter().try_for_each(|upload| upload.remove(path))?;
+        self.bucket_sync
+            .iter()
+            .try_for_each(|upload| upload.remove(path))?;
         self.disk.remove_file(path)
     }
 
@@ -340,7 +387,8 @@ impl OutputDir {
         first_offset: i64,
         cursor: &Cursor,
     ) -> PathBuf {
-        self.partition_dir(partition).join(bookmark_name(first_offset, cursor))
+        self.partition_dir(partition)
+            .join(bookmark_name(first_offset, cursor))
     }
 }
 
@@ -355,14 +403,26 @@ impl FileName {
     /// Parses the name of a data file, or of a bookmark (an empty file whose name stores a cursor). `None` for any other name.
     fn parse(name: &str) -> Option<FileName> {
         Some(match name.split('.').collect::<Vec<_>>()[..] {
-            [first_offset, next_offset, truncation_check, topic_id, "empty"] => FileName::Bookmark(
+            [
+                first_offset,
+                next_offset,
+                truncation_check,
+                topic_id,
+                "empty",
+            ] => FileName::Bookmark(
                 parse_offset(first_offset.strip_prefix('_')?)?,
                 Cursor::parse(next_offset, truncation_check, topic_id)?,
             ),
             [first_offset, "parquet"] => {
                 FileName::Data(parse_offset(first_offset)?, "parquet", None)
             }
-            [first_offset, next_offset, truncation_check, topic_id, "ndjson"] => FileName::Data(
+            [
+                first_offset,
+                next_offset,
+                truncation_check,
+                topic_id,
+                "ndjson",
+            ] => FileName::Data(
                 parse_offset(first_offset)?,
                 "ndjson",
                 Cursor::parse(next_offset, truncation_check, topic_id),
@@ -378,7 +438,9 @@ fn bookmark_name(first: i64, cursor: &Cursor) -> String {
 
 /// Parses an offset of exactly 20 digits, as file names have it.
 fn parse_offset(text: &str) -> Option<i64> {
-    text.parse().ok().filter(|offset| text.len() == 20 && *offset >= 0)
+    text.parse()
+        .ok()
+        .filter(|offset| text.len() == 20 && *offset >= 0)
 }
 
 /// Percent-encodes a topic's name for a path, as Hive does. Kafka's names need no escapes, but the broker is not trusted with our

@@ -57,7 +57,12 @@ impl ParquetEncoder {
     ) -> io::Result<ParquetEncoder> {
         out.write_all(MAGIC)?;
         let schema = schema::build_schema(layout).map_err(into_io_error)?;
-        Ok(ParquetEncoder { schema, compression, position: 4, row_groups: Vec::new() })
+        Ok(ParquetEncoder {
+            schema,
+            compression,
+            position: 4,
+            row_groups: Vec::new(),
+        })
     }
 
     /// Compresses and writes the pages of one row group, and remembers its column chunks for the footer.
@@ -109,7 +114,9 @@ impl ParquetEncoder {
     pub(crate) fn finish(self, cursor: &Cursor, out: &mut impl io::Write) -> io::Result<()> {
         let mut footer = Vec::new();
         let metadata = self.build_footer(cursor).map_err(into_io_error)?;
-        ParquetMetaDataWriter::new(&mut footer, &metadata).finish().map_err(into_io_error)?;
+        ParquetMetaDataWriter::new(&mut footer, &metadata)
+            .finish()
+            .map_err(into_io_error)?;
         out.write_all(&footer)
     }
 
@@ -124,24 +131,32 @@ impl ParquetEncoder {
         let mut groups = Vec::new();
         for ((rows, chunk_infos), ordinal) in self.row_groups.iter().zip(0..) {
             let columns =
-                chunk_infos.iter().zip(self.schema.columns()).map(|(chunk_info, column)| {
-                    let chunk = ColumnChunkMetaData::builder(column.clone())
-                        .set_encodings(vec![Encoding::PLAIN, Encoding::RLE])
-                        .set_compression(compression)
-                        .set_num_values(chunk_info.value_count)
-                        .set_data_page_offset(chunk_info.position)
-                        .set_total_compressed_size(chunk_info.compressed_bytes)
-                        .set_total_uncompressed_size(chunk_info.uncompressed_bytes);
-                    // Only columns of signed 64-bit values have statistics.
-                    let Some((min, max)) = chunk_info.min_max else { return chunk.build() };
-                    let statistics = Statistics::int64(Some(min), Some(max), None, None, false);
-                    chunk.set_statistics(statistics).build()
-                });
+                chunk_infos
+                    .iter()
+                    .zip(self.schema.columns())
+                    .map(|(chunk_info, column)| {
+                        let chunk = ColumnChunkMetaData::builder(column.clone())
+                            .set_encodings(vec![Encoding::PLAIN, Encoding::RLE])
+                            .set_compression(compression)
+                            .set_num_values(chunk_info.value_count)
+                            .set_data_page_offset(chunk_info.position)
+                            .set_total_compressed_size(chunk_info.compressed_bytes)
+                            .set_total_uncompressed_size(chunk_info.uncompressed_bytes);
+                        // Only columns of signed 64-bit values have statistics.
+                        let Some((min, max)) = chunk_info.min_max else {
+                            return chunk.build();
+                        };
+                        let statistics = Statistics::int64(Some(min), Some(max), None, None, false);
+                        chunk.set_statistics(statistics).build()
+                    });
             let group = RowGroupMetaData::builder(self.schema.clone())
                 .set_ordinal(ordinal)
                 .set_num_rows((*rows).into())
                 .set_total_byte_size(
-                    chunk_infos.iter().map(|chunk_info| chunk_info.uncompressed_bytes).sum(),
+                    chunk_infos
+                        .iter()
+                        .map(|chunk_info| chunk_info.uncompressed_bytes)
+                        .sum(),
                 )
                 .set_column_metadata(columns.collect::<Result<_, _>>()?);
             groups.push(group.build()?);
@@ -173,18 +188,18 @@ fn compress(compression: Compression, plain: Bytes) -> io::Result<Bytes> {
     Ok(match compression {
         Compression::None => plain,
         Compression::Snappy => snap::raw::Encoder::new().compress_vec(&plain)?.into(),
-        Compression::Zstd => {
-            records::codec::compress(Codec::Zstd, Some(1), &plain).map_err(io::Error::other)?.into()
-        }
+        Compression::Zstd => records::codec::compress(Codec::Zstd, Some(1), &plain)
+            .map_err(io::Error::other)?
+            .into(),
     })
 }
 
 /// Extracts the I/O error from a Parquet error. That preserves its kind, by which a full disk is recognised.
 fn into_io_error(error: ParquetError) -> io::Error {
     match error {
-        ParquetError::External(cause) => {
-            cause.downcast::<io::Error>().map_or_else(io::Error::other, |io_error| *io_error)
-        }
+        ParquetError::External(cause) => cause
+            .downcast::<io::Error>()
+            .map_or_else(io::Error::other, |io_error| *io_error),
         other => io::Error::other(other),
     }
 }
@@ -207,7 +222,10 @@ pub(crate) fn read_footer(file: &dyn File) -> io::Result<(Cursor, Vec<schemas::C
     file.read_exact_at(&mut footer, footer_end - u64::from(footer_len))?;
     let metadata = ParquetMetaDataReader::decode_metadata(&footer)
         .map_err(|error| invalid(&error.to_string()))?;
-    let pairs = metadata.file_metadata().key_value_metadata().map_or(&[][..], |pairs| &pairs[..]);
+    let pairs = metadata
+        .file_metadata()
+        .key_value_metadata()
+        .map_or(&[][..], |pairs| &pairs[..]);
     let [next_offset, truncation_check, topic_id] = CURSOR_KEYS.map(|key| {
         pairs
             .iter()
@@ -217,5 +235,8 @@ pub(crate) fn read_footer(file: &dyn File) -> io::Result<(Cursor, Vec<schemas::C
     });
     let cursor = Cursor::parse(next_offset, truncation_check, topic_id)
         .ok_or_else(|| invalid("its footer has no next offset"))?;
-    Ok((cursor, schema::schema_columns(metadata.file_metadata().schema_descr())))
+    Ok((
+        cursor,
+        schema::schema_columns(metadata.file_metadata().schema_descr()),
+    ))
 }

@@ -50,8 +50,11 @@ struct FetchState {
 }
 
 /// A node, the requested partitions with their leader epochs, and its response.
-type CompletedRequest =
-    (i32, BTreeMap<usize, i32>, Result<(Connection, LeaderResponse), ClientError>);
+type CompletedRequest = (
+    i32,
+    BTreeMap<usize, i32>,
+    Result<(Connection, LeaderResponse), ClientError>,
+);
 
 pub(crate) struct TopicReader {
     pub(crate) sink: FileSink,
@@ -73,7 +76,10 @@ pub(crate) struct TopicReader {
 }
 
 fn record_bytes(data: &PartitionData) -> bytes::Bytes {
-    data.records.as_ref().and_then(wire::Records::to_bytes).unwrap_or_default()
+    data.records
+        .as_ref()
+        .and_then(wire::Records::to_bytes)
+        .unwrap_or_default()
 }
 
 /// The listed offset, or `i64::MAX` if there is none, as for a time after the last record.
@@ -107,7 +113,11 @@ impl TopicReader {
         };
 
         let end_offsets = reader
-            .list_offsets(0..partition_count, OffsetSpec::Latest, Isolation::ReadCommitted)
+            .list_offsets(
+                0..partition_count,
+                OffsetSpec::Latest,
+                Isolation::ReadCommitted,
+            )
             .await?;
         reader.sink.progress.was_continued = !reader.sink.output_dir.is_new()?;
         if !reader.sink.progress.was_continued {
@@ -124,14 +134,20 @@ impl TopicReader {
             let starts = starts.map(|(((requested, log_start), end), max_timestamp_ms)| {
                 let next_offset = log_start.max(offset_or_max(end).min(*requested));
                 // This epoch ends at `next_offset` or later, unless the log is truncated.
-                let epoch =
-                    if next_offset > 0 { end.leader_epoch.map(|epoch| epoch.0) } else { None };
+                let epoch = if next_offset > 0 {
+                    end.leader_epoch.map(|epoch| epoch.0)
+                } else {
+                    None
+                };
                 Cursor {
                     leader_epoch: epoch,
                     ..Cursor::new(next_offset, max_timestamp_ms, topic_id)
                 }
             });
-            reader.sink.output_dir.initialize(&starts.collect::<Vec<_>>())?;
+            reader
+                .sink
+                .output_dir
+                .initialize(&starts.collect::<Vec<_>>())?;
         }
 
         reader.sink.add_partitions(partition_count, topic_id)?;
@@ -146,8 +162,10 @@ impl TopicReader {
             {
                 output.end_offset = end;
                 state.log_reaches_cursor = output.cursor.next_offset <= end;
-                total_offsets +=
-                    end.saturating_sub(output.cursor.next_offset).max(0).unsigned_abs();
+                total_offsets += end
+                    .saturating_sub(output.cursor.next_offset)
+                    .max(0)
+                    .unsigned_abs();
             }
             reader.sink.progress.offsets_total = Some(total_offsets);
         }
@@ -155,7 +173,10 @@ impl TopicReader {
     }
 
     fn topic_partition(&self, partition: usize) -> TopicPartition {
-        TopicPartition::new(self.topic.name.clone(), i32::try_from(partition).unwrap_or(i32::MAX))
+        TopicPartition::new(
+            self.topic.name.clone(),
+            i32::try_from(partition).unwrap_or(i32::MAX),
+        )
     }
 
     async fn list_offsets(
@@ -164,9 +185,12 @@ impl TopicReader {
         spec: OffsetSpec,
         isolation: Isolation,
     ) -> Result<Vec<ListedOffset>, ClientError> {
-        let queries: Vec<_> =
-            partitions.map(|partition| (self.topic_partition(partition), spec)).collect();
-        Admin::new(&self.cluster).list_offsets(isolation, &queries).await
+        let queries: Vec<_> = partitions
+            .map(|partition| (self.topic_partition(partition), spec))
+            .collect();
+        Admin::new(&self.cluster)
+            .list_offsets(isolation, &queries)
+            .await
     }
 
     async fn list_offset_values(
@@ -184,7 +208,8 @@ impl TopicReader {
     }
 
     fn rate_limit_delay(&self) -> Duration {
-        self.rate_limited_until.saturating_sub(self.cluster.env().clock.monotonic())
+        self.rate_limited_until
+            .saturating_sub(self.cluster.env().clock.monotonic())
     }
 
     /// Records how long to delay the next fetch, after `node` has returned `bytes` with a `throttle_time`. The option `--rate` adds a delay of its own.
@@ -278,7 +303,12 @@ impl TopicReader {
         }
 
         // Unlike a delay for `--rate`, a node's throttle does not count as progress of the run.
-        let throttled_until = self.throttling_nodes.values().max().copied().unwrap_or_default();
+        let throttled_until = self
+            .throttling_nodes
+            .values()
+            .max()
+            .copied()
+            .unwrap_or_default();
         let throttle = throttled_until.saturating_sub(self.cluster.env().clock.monotonic());
         let delay = self.rate_limit_delay().max(throttle);
         if !delay.is_zero() {
@@ -287,23 +317,28 @@ impl TopicReader {
         }
 
         self.send_requests();
-        let (node, requested_epochs, response) = match timeout(2 * WAIT, self.in_flight.join_next())
-            .await
-        {
-            None => return Ok(()),
-            Some(Some(Ok(reply))) => reply,
-            Some(Some(Err(error))) => std::panic::resume_unwind(error.into_panic()),
-            // No request is in flight, so no unfinished partition has a leader.
-            Some(None) => {
-                let unfinished = (0..self.states.len()).find(|index| !self.is_done(*index));
-                let TopicPartition { topic, partition } =
-                    self.topic_partition(unfinished.unwrap_or(0));
-                return Err(ClientError::NoLeader { topic: topic.to_string(), partition }.into());
-            }
-        };
+        let (node, requested_epochs, response) =
+            match timeout(2 * WAIT, self.in_flight.join_next()).await {
+                None => return Ok(()),
+                Some(Some(Ok(reply))) => reply,
+                Some(Some(Err(error))) => std::panic::resume_unwind(error.into_panic()),
+                // No request is in flight, so no unfinished partition has a leader.
+                Some(None) => {
+                    let unfinished = (0..self.states.len()).find(|index| !self.is_done(*index));
+                    let TopicPartition { topic, partition } =
+                        self.topic_partition(unfinished.unwrap_or(0));
+                    return Err(ClientError::NoLeader {
+                        topic: topic.to_string(),
+                        partition,
+                    }
+                    .into());
+                }
+            };
 
         self.busy_nodes.remove(&node);
-        requested_epochs.keys().for_each(|index| self.states[*index].is_in_flight = false);
+        requested_epochs
+            .keys()
+            .for_each(|index| self.states[*index].is_in_flight = false);
         let requested_partition = |partition_index: i32| {
             requested_epochs.get_key_value(&usize::try_from(partition_index).ok()?)
         };
@@ -367,8 +402,9 @@ impl TopicReader {
                         continue;
                     };
                     self.states[partition].validated_epoch = Some(epoch);
-                    let outcome =
-                        self.handle_partition_data(partition, &data, bytes == 0, schemas).await;
+                    let outcome = self
+                        .handle_partition_data(partition, &data, bytes == 0, schemas)
+                        .await;
                     let is_registry_error = matches!(outcome, Err(ExportError::Registry(_)));
                     defer_retriable(outcome)?;
                     if is_registry_error {
@@ -386,24 +422,39 @@ impl TopicReader {
         let topic = match self.cluster.topic(&self.topic.name).await {
             Err(error @ ClientError::UnknownTopic { .. }) => {
                 // A node that has just started may not know the topic yet, so the error is tolerated for a while.
-                let deadline =
-                    self.unknown_topic_deadline.get_or_insert(Deadline::after(UNKNOWN_TOPIC_FOR));
-                return if deadline.has_passed() { Err(error.into()) } else { Ok(()) };
+                let deadline = self
+                    .unknown_topic_deadline
+                    .get_or_insert(Deadline::after(UNKNOWN_TOPIC_FOR));
+                return if deadline.has_passed() {
+                    Err(error.into())
+                } else {
+                    Ok(())
+                };
             }
             result => result?,
         };
         if topic.id != self.topic.id {
-            return Err(ExportError::TopicIdMismatch(self.sink.output_dir.dir.clone()));
+            return Err(ExportError::TopicIdMismatch(
+                self.sink.output_dir.dir.clone(),
+            ));
         }
         if self.options.follows {
-            self.sink.add_partitions(topic.partitions.len(), topic.id.unwrap_or_default())?;
-            self.states.resize(self.sink.partitions.len(), FetchState::default());
+            self.sink
+                .add_partitions(topic.partitions.len(), topic.id.unwrap_or_default())?;
+            self.states
+                .resize(self.sink.partitions.len(), FetchState::default());
         }
 
-        let all_have_leaders = topic.partitions.iter().all(|partition| partition.leader.is_some());
+        let all_have_leaders = topic
+            .partitions
+            .iter()
+            .all(|partition| partition.leader.is_some());
         // An election is in progress if a leader is missing, so the next refresh comes sooner.
-        self.metadata_deadline =
-            Deadline::after(if all_have_leaders { METADATA_EVERY } else { WAIT });
+        self.metadata_deadline = Deadline::after(if all_have_leaders {
+            METADATA_EVERY
+        } else {
+            WAIT
+        });
         self.topic = topic;
         self.unknown_topic_deadline = None;
         Ok(())
@@ -414,13 +465,24 @@ impl TopicReader {
     /// On a new connection, the fetch starts at the last exported record, to verify that the log still has it.
     fn send_requests(&mut self) {
         let mut by_node: BTreeMap<i32, Vec<(usize, i32, i32)>> = BTreeMap::new();
-        for (index, partition) in self.topic.partitions.iter().take(self.states.len()).enumerate() {
-            if let Some(node) = partition.leader.filter(|leader| !self.busy_nodes.contains(leader))
+        for (index, partition) in self
+            .topic
+            .partitions
+            .iter()
+            .take(self.states.len())
+            .enumerate()
+        {
+            if let Some(node) = partition
+                .leader
+                .filter(|leader| !self.busy_nodes.contains(leader))
                 && !self.states[index].is_in_flight
                 && !self.is_done(index)
             {
                 let epoch = partition.leader_epoch.map_or(-1, |epoch| epoch.0);
-                by_node.entry(node).or_default().push((index, partition.id, epoch));
+                by_node
+                    .entry(node)
+                    .or_default()
+                    .push((index, partition.id, epoch));
             }
         }
         for (node, mut partitions) in by_node {
@@ -468,8 +530,9 @@ impl TopicReader {
                 is_following: self.options.follows,
                 is_throttled: self.throttling_nodes.contains_key(&node),
             };
-            let is_verifying =
-                partitions.iter().any(|&(index, ..)| self.states[index].is_verifying);
+            let is_verifying = partitions
+                .iter()
+                .any(|&(index, ..)| self.states[index].is_verifying);
             let max_wait = if is_verifying { Duration::ZERO } else { WAIT };
             let open_connection = self.connections.remove(&node);
             self.in_flight.spawn(async move {
@@ -489,7 +552,10 @@ impl TopicReader {
                 let response = response.await;
                 (
                     node,
-                    partitions.iter().map(|&(index, _, epoch)| (index, epoch)).collect(),
+                    partitions
+                        .iter()
+                        .map(|&(index, _, epoch)| (index, epoch))
+                        .collect(),
                     response,
                 )
             });
@@ -531,7 +597,9 @@ impl TopicReader {
             self.fetch_sequence += 1;
             self.states[partition].last_served = self.fetch_sequence;
             let aborted = data.aborted_transactions.as_deref().unwrap_or_default();
-            self.sink.write_batches(partition, &bytes, aborted, schemas).await?;
+            self.sink
+                .write_batches(partition, &bytes, aborted, schemas)
+                .await?;
         }
         Ok(())
     }
@@ -541,7 +609,9 @@ impl TopicReader {
         let find_offset = async |spec| {
             let offsets =
                 self.list_offset_values(partition..partition + 1, spec, Isolation::ReadUncommitted);
-            offsets.await.map(|offsets| offsets.first().copied().unwrap_or(0))
+            offsets
+                .await
+                .map(|offsets| offsets.first().copied().unwrap_or(0))
         };
         let log_start = find_offset(OffsetSpec::Earliest).await?;
         let log_end = find_offset(OffsetSpec::Latest).await?;
@@ -561,7 +631,8 @@ impl TopicReader {
             tracing::warn!(partition = %topic_partition, from = next_offset, to = log_start, "skipping deleted records");
             self.sink.progress.skipped += log_start.abs_diff(next_offset);
             // The skipped records may have had any timestamp up to now, which the truncation check must allow for.
-            self.sink.raise_max_timestamp(partition, self.cluster.env().clock.wall_ms());
+            self.sink
+                .raise_max_timestamp(partition, self.cluster.env().clock.wall_ms());
             self.sink.advance_cursor(partition, log_start, None);
         } else {
             return Err(ExportError::RecordsExpired {

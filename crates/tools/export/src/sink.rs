@@ -63,7 +63,10 @@ struct OpenFile {
 
 impl PartitionOutput {
     fn buffered_bytes(&self) -> usize {
-        self.file.as_ref().and_then(|file| file.buffer.as_ref()).map_or(0, RowBuffer::bytes)
+        self.file
+            .as_ref()
+            .and_then(|file| file.buffer.as_ref())
+            .map_or(0, RowBuffer::bytes)
     }
 }
 
@@ -141,8 +144,12 @@ impl FileSink {
         self.raise_max_timestamp(partition, self.clock.wall_ms());
         for batch in records::batches(bytes).tolerating_partial_tail() {
             let batch = batch.map_err(|error| self.corrupt_records_error(partition, &error))?;
-            batch.check_crc().map_err(|error| self.corrupt_records_error(partition, &error))?;
-            let PartitionOutput { cursor, end_offset, .. } = self.partitions[partition];
+            batch
+                .check_crc()
+                .map_err(|error| self.corrupt_records_error(partition, &error))?;
+            let PartitionOutput {
+                cursor, end_offset, ..
+            } = self.partitions[partition];
             if batch.header.base_offset.0 >= end_offset {
                 // Compaction can leave a gap around the end.
                 self.advance_cursor(partition, end_offset, leader_epoch_of(&batch));
@@ -177,7 +184,9 @@ impl FileSink {
         };
 
         let batch = batch.map_err(|error| self.corrupt_records_error(partition, &error))?;
-        batch.check_crc().map_err(|error| self.corrupt_records_error(partition, &error))?;
+        batch
+            .check_crc()
+            .map_err(|error| self.corrupt_records_error(partition, &error))?;
         let record_bytes = batch.uncompressed_records(BATCH_BYTES_MAX);
         let record_bytes =
             record_bytes.map_err(|error| self.corrupt_records_error(partition, &error))?;
@@ -200,7 +209,11 @@ impl FileSink {
         offset: i64,
     ) -> Result<Vec<String>, ExportError> {
         self.writers.join()?;
-        let Cursor { max_timestamp_ms, topic_id, .. } = self.partitions[partition].cursor;
+        let Cursor {
+            max_timestamp_ms,
+            topic_id,
+            ..
+        } = self.partitions[partition].cursor;
         self.output_dir
             .record_truncation(partition, Cursor::new(offset, max_timestamp_ms, topic_id))
     }
@@ -219,15 +232,22 @@ impl FileSink {
         let mut last_record = None;
         for record in batch.records(&record_bytes) {
             let record = record.map_err(|error| self.corrupt_records_error(partition, &error))?;
-            let offset = batch.header.base_offset.0.saturating_add(record.offset_delta.into());
+            let offset = batch
+                .header
+                .base_offset
+                .0
+                .saturating_add(record.offset_delta.into());
             let output = &self.partitions[partition];
             if !(output.cursor.next_offset..output.end_offset).contains(&offset) {
                 continue;
             }
 
             let mut decoded = DecodedRecord::default();
-            let schema_ids =
-                if self.options.is_raw { [None, None] } else { decoder::schema_ids(&record) };
+            let schema_ids = if self.options.is_raw {
+                [None, None]
+            } else {
+                decoder::schema_ids(&record)
+            };
             if schema_ids.iter().any(Option::is_some) {
                 self.decoder.load_schemas(&schema_ids, schemas, now).await?;
                 decoded = self.decoder.decode(&schema_ids);
@@ -247,13 +267,17 @@ impl FileSink {
             if is_chunk_full || is_file_full {
                 self.partitions[partition].cursor.last_record =
                     Some((offset, checksum(batch, &record)));
-                let mode =
-                    if is_file_full { FlushMode::CompleteFile } else { FlushMode::AppendRows };
+                let mode = if is_file_full {
+                    FlushMode::CompleteFile
+                } else {
+                    FlushMode::AppendRows
+                };
                 self.flush(partition, mode).await?;
             } else if self.buffered_bytes > BUFFERED_BYTES_MAX {
                 let largest = (0..self.partitions.len())
                     .max_by_key(|index| self.partitions[*index].buffered_bytes());
-                self.flush(largest.unwrap_or(partition), FlushMode::AppendRows).await?;
+                self.flush(largest.unwrap_or(partition), FlushMode::AppendRows)
+                    .await?;
             }
             last_record = Some((offset, record));
         }
@@ -278,13 +302,22 @@ impl FileSink {
         let bytes_before = output.buffered_bytes();
         let file = output.file.get_or_insert_with(|| {
             let layout = self.decoder.schema_union.layout.clone();
-            OpenFile { first_offset: offset, layout, buffer: None, bytes: 0, column_chunks: 0 }
+            OpenFile {
+                first_offset: offset,
+                layout,
+                buffer: None,
+                bytes: 0,
+                column_chunks: 0,
+            }
         });
-        let buffer =
-            file.buffer.get_or_insert_with(|| RowBuffer::new(self.options.format, &file.layout));
+        let buffer = file
+            .buffer
+            .get_or_insert_with(|| RowBuffer::new(self.options.format, &file.layout));
         // A timestamp of -1 means that the record has none.
         if !(-1..=TIMESTAMP_MAX).contains(&timestamp) {
-            decoded.error.get_or_insert_with(|| format!("timestamp {timestamp} is out of range"));
+            decoded
+                .error
+                .get_or_insert_with(|| format!("timestamp {timestamp} is out of range"));
         }
 
         // Each line of NDJSON has its own types.
@@ -326,7 +359,9 @@ impl FileSink {
             self.progress.offsets += next_offset.abs_diff(output.cursor.next_offset);
             output.cursor.next_offset = next_offset;
             output.cursor.leader_epoch = leader_epoch;
-            output.unsaved_since.get_or_insert_with(|| self.clock.monotonic());
+            output
+                .unsaved_since
+                .get_or_insert_with(|| self.clock.monotonic());
         }
     }
 
@@ -357,9 +392,12 @@ impl FileSink {
                 jobs.push(WriteJob::CompleteFile(file.first_offset, output.cursor));
             } else {
                 // A bookmark is valid only if it starts where the last data file ends.
-                let first_offset =
-                    old_bookmark.as_ref().map_or(output.saved_offset, |(offset, _)| *offset);
-                let path = self.output_dir.bookmark_path(partition, first_offset, &output.cursor);
+                let first_offset = old_bookmark
+                    .as_ref()
+                    .map_or(output.saved_offset, |(offset, _)| *offset);
+                let path = self
+                    .output_dir
+                    .bookmark_path(partition, first_offset, &output.cursor);
                 output.bookmark = Some((first_offset, path.clone()));
                 jobs.push(WriteJob::WriteBookmark(path));
             }
@@ -380,8 +418,12 @@ impl FileSink {
     ) -> Result<(), ExportError> {
         let now = self.clock.monotonic();
         for partition in 0..self.partitions.len() {
-            let PartitionOutput { unsaved_since, cursor, end_offset, .. } =
-                self.partitions[partition];
+            let PartitionOutput {
+                unsaved_since,
+                cursor,
+                end_offset,
+                ..
+            } = self.partitions[partition];
             if unsaved_since.is_some_and(|since| {
                 now.saturating_sub(since) >= max_age || cursor.next_offset >= end_offset
             }) {
@@ -395,7 +437,11 @@ impl FileSink {
     pub(crate) async fn finish(&mut self) -> Result<Progress, ExportError> {
         self.complete_due_files(Duration::ZERO).await?;
         let FileTotals { files, bytes } = self.writers.join()?;
-        Ok(Progress { files, bytes, ..self.progress })
+        Ok(Progress {
+            files,
+            bytes,
+            ..self.progress
+        })
     }
 
     fn corrupt_records_error(
@@ -414,8 +460,14 @@ impl FileSink {
 
 fn checksum(batch: &Batch<'_>, record: &Record<'_>) -> u32 {
     let time = record.timestamp(&batch.header).0.to_be_bytes();
-    let parts = [&time[..], record.key.unwrap_or_default(), record.value.unwrap_or_default()];
-    parts.into_iter().fold(0, |sum, part| sum.rotate_left(8) ^ records::crc::crc32c(part))
+    let parts = [
+        &time[..],
+        record.key.unwrap_or_default(),
+        record.value.unwrap_or_default(),
+    ];
+    parts.into_iter().fold(0, |sum, part| {
+        sum.rotate_left(8) ^ records::crc::crc32c(part)
+    })
 }
 
 fn leader_epoch_of(batch: &Batch<'_>) -> Option<i32> {

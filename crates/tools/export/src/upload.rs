@@ -30,8 +30,10 @@ impl BucketSync {
         disk: &Arc<dyn Disk>,
         root: &Path,
     ) -> io::Result<BucketSync> {
-        let runtime =
-            tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(1)
+            .enable_all()
+            .build()?;
         Ok(BucketSync {
             bucket: bucket.clone(),
             disk: disk.clone(),
@@ -49,21 +51,28 @@ impl BucketSync {
     where
         F: Future<Output = Result<T, BucketError>> + Send + 'static,
     {
-        let name =
-            path.strip_prefix(&self.root).map_err(io::Error::other)?.to_string_lossy().into_owned();
+        let name = path
+            .strip_prefix(&self.root)
+            .map_err(io::Error::other)?
+            .to_string_lossy()
+            .into_owned();
         let (sender, receiver) = mpsc::channel();
         let request = request(self.bucket.clone(), name);
         let _entered = self.runtime.as_ref().map(Runtime::enter);
         env::spawn(async move { drop(sender.send(request.await)) });
-        receiver.recv().map_err(io::Error::other)?.map_err(io::Error::other)
+        receiver
+            .recv()
+            .map_err(io::Error::other)?
+            .map_err(io::Error::other)
     }
 
     /// Creates an empty local file for each bucket object under the topic's directory `dir`. The export finds its position from these file names.
     ///
     /// A first run stores one `.empty` object with the start offset of each partition, and then a marker object. If only `.empty` objects exist, that run was interrupted, and this deletes them.
     pub(crate) fn create_placeholders(&self, dir: &Path) -> io::Result<()> {
-        let names =
-            self.run_blocking(dir, async |bucket, name| bucket.list(&name, usize::MAX).await)?;
+        let names = self.run_blocking(dir, async |bucket, name| {
+            bucket.list(&name, usize::MAX).await
+        })?;
         if names.iter().all(|name| name.ends_with(".empty")) {
             // An earlier run has not recorded the start of all partitions.
             return self.run_blocking(dir, async move |bucket, _| bucket.delete(&names).await);
@@ -87,7 +96,9 @@ impl BucketSync {
 
     /// Stores an empty object.
     pub(crate) fn put_empty(&self, path: &Path) -> io::Result<()> {
-        self.run_blocking(path, async |bucket, name| bucket.put(&name, Vec::new().into()).await)
+        self.run_blocking(path, async |bucket, name| {
+            bucket.put(&name, Vec::new().into()).await
+        })
     }
 
     /// Stores the first bookmarks of a topic, and then `_begun`, so that the next run uses all of them or none.
@@ -121,8 +132,9 @@ impl BucketSync {
         path: &Path,
         read: impl FnOnce() -> io::Result<T>,
     ) -> io::Result<T> {
-        let content =
-            self.run_blocking(path, async |bucket, name| bucket.get(&name, FILE_BYTES_MAX).await)?;
+        let content = self.run_blocking(path, async |bucket, name| {
+            bucket.get(&name, FILE_BYTES_MAX).await
+        })?;
         let file = self.disk.open(path, OpenMode::Write)?;
         file.write_all_at(&[IoSlice::new(&content)], 0)?;
         let outcome = read();
@@ -137,6 +149,9 @@ impl BucketSync {
 impl Drop for BucketSync {
     fn drop(&mut self) {
         // A plain drop waits, which a task must not.
-        self.runtime.take().into_iter().for_each(Runtime::shutdown_background);
+        self.runtime
+            .take()
+            .into_iter()
+            .for_each(Runtime::shutdown_background);
     }
 }

@@ -49,7 +49,10 @@ fn decimal_digits(kind: ColumnType) -> Option<Digits> {
         ColumnType::Decimal { precision, scale } => (precision, scale),
         _ => return None,
     };
-    Some(Digits { integer: precision - scale, fraction: scale })
+    Some(Digits {
+        integer: precision - scale,
+        fraction: scale,
+    })
 }
 
 fn common_decimal(one: ColumnType, other: ColumnType) -> Option<ColumnType> {
@@ -69,19 +72,34 @@ pub(crate) struct Widened {
 
 /// Converts a cell of the type `from` to the type `to`, which [`common_type`] has chosen.
 pub(crate) fn widen(cell: &Cell, from: ColumnType, to: ColumnType) -> Widened {
-    let exact = |cell| Widened { cell, is_exact: true };
+    let exact = |cell| Widened {
+        cell,
+        is_exact: true,
+    };
     let scale = decimal_digits(from).map_or(0, |digits| digits.fraction);
     match (cell, to_integer(cell, from), to) {
         (Cell::Null, ..) => exact(Cell::Null),
         (Cell::Float(value), _, ColumnType::Double) => exact(Cell::Double((*value).into())),
         (_, Some(unscaled_value), ColumnType::Double) => Widened {
             // Parsing the text rounds only once, unlike a division by a power of ten.
-            cell: format!("{unscaled_value}e-{scale}").parse().map_or(Cell::Null, Cell::Double),
+            cell: format!("{unscaled_value}e-{scale}")
+                .parse()
+                .map_or(Cell::Null, Cell::Double),
             // A double holds every integer up to 2^53, and every decimal of 15 digits.
             is_exact: unscaled_value.unsigned_abs()
-                <= if scale == 0 { 1 << 53 } else { 10_u128.pow(DOUBLE_DIGITS) },
+                <= if scale == 0 {
+                    1 << 53
+                } else {
+                    10_u128.pow(DOUBLE_DIGITS)
+                },
         },
-        (_, Some(unscaled_value), ColumnType::Decimal { scale: wider_scale, .. }) => {
+        (
+            _,
+            Some(unscaled_value),
+            ColumnType::Decimal {
+                scale: wider_scale, ..
+            },
+        ) => {
             let unscaled_value = unscaled_value * 10_i128.pow((wider_scale - scale).into());
             exact(Cell::Bytes(unscaled_value.to_be_bytes().into()))
         }
@@ -138,12 +156,30 @@ mod tests {
     fn a_number_stays_a_number_and_a_time_a_time() {
         let price = Cell::Bytes(vec![0xfc, 0x4a]);
         for (column, field, cell, expected_type, expected) in [
-            (decimal(14, 2), decimal(10, 2), &price, decimal(14, 2), "-9.50"),
-            (decimal(6, 4), decimal(10, 2), &price, decimal(12, 4), "-9.5000"),
+            (
+                decimal(14, 2),
+                decimal(10, 2),
+                &price,
+                decimal(14, 2),
+                "-9.50",
+            ),
+            (
+                decimal(6, 4),
+                decimal(10, 2),
+                &price,
+                decimal(12, 4),
+                "-9.5000",
+            ),
             (decimal(38, 30), decimal(38, 2), &price, Double, "-9.5"),
             (Float, decimal(10, 2), &price, Double, "-9.5"),
             (decimal(10, 2), Int, &Cell::Int(7), decimal(12, 2), "7.00"),
-            (Long, UnsignedLong, &Cell::Long(-1), decimal(20, 0), "18446744073709551615"),
+            (
+                Long,
+                UnsignedLong,
+                &Cell::Long(-1),
+                decimal(20, 0),
+                "18446744073709551615",
+            ),
             (
                 TimestampMicros,
                 TimestampMillis,
@@ -151,16 +187,35 @@ mod tests {
                 TimestampMicros,
                 "1970-01-01T00:00:00.001Z",
             ),
-            (TimestampMillis, Date, &Cell::Int(1), TimestampMillis, "1970-01-02T00:00:00Z"),
-            (TimestampMillis, Long, &Cell::Long(1), TimestampMillis, "1970-01-01T00:00:00.001Z"),
+            (
+                TimestampMillis,
+                Date,
+                &Cell::Int(1),
+                TimestampMillis,
+                "1970-01-02T00:00:00Z",
+            ),
+            (
+                TimestampMillis,
+                Long,
+                &Cell::Long(1),
+                TimestampMillis,
+                "1970-01-01T00:00:00.001Z",
+            ),
             (Long, TimestampMicros, &Cell::Long(1), Long, "1"),
             (Int, Date, &Cell::Int(1), Int, "1"),
             (Text, decimal(10, 2), &price, Text, "-9.50"),
         ] {
-            assert_eq!(common_type(column, field), expected_type, "{column:?} and {field:?}");
+            assert_eq!(
+                common_type(column, field),
+                expected_type,
+                "{column:?} and {field:?}"
+            );
             let widened = widen(cell, field, expected_type);
             assert_eq!(
-                (&*format_cell(&widened.cell, expected_type), widened.is_exact),
+                (
+                    &*format_cell(&widened.cell, expected_type),
+                    widened.is_exact
+                ),
                 (expected, true)
             );
         }
@@ -191,13 +246,21 @@ mod tests {
             (decimal(38, 38), Cell::Bytes(vec![9; 15])),
         ];
         let variant_for = |kind| {
-            let kind = if matches!(kind, Decimal { .. }) { Bytes } else { kind };
+            let kind = if matches!(kind, Decimal { .. }) {
+                Bytes
+            } else {
+                kind
+            };
             std::mem::discriminant(&cells.iter().find(|entry| entry.0 == kind).unwrap().1)
         };
         for index in 0..cells.len().pow(3) {
             let history = [1, cells.len(), cells.len().pow(2)]
                 .map(|stride| &cells[index / stride % cells.len()]);
-            let column = history.iter().map(|entry| entry.0).reduce(common_type).unwrap();
+            let column = history
+                .iter()
+                .map(|entry| entry.0)
+                .reduce(common_type)
+                .unwrap();
             for (kind, cell) in history.into_iter().filter(|entry| entry.0 != column) {
                 let widened = widen(cell, *kind, column);
                 let fits = !widened.is_exact

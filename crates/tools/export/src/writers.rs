@@ -122,7 +122,11 @@ impl WriterPool {
     }
 
     pub(crate) fn check_running(&mut self) -> Result<(), ExportError> {
-        if self.queue_capacity.is_closed() { Err(self.take_worker_error()) } else { Ok(()) }
+        if self.queue_capacity.is_closed() {
+            Err(self.take_worker_error())
+        } else {
+            Ok(())
+        }
     }
 
     /// Joins all workers after one has stopped, and returns its error.
@@ -138,10 +142,15 @@ impl WriterPool {
     pub(crate) fn join(&mut self) -> Result<FileTotals, ExportError> {
         self.queues.clear();
         let results: Vec<_> = self.threads.drain(..).map(JoinHandle::join).collect();
-        results.into_iter().try_fold(FileTotals::default(), |sum, result| {
-            let FileTotals { files, bytes } = result.map_err(|_| self.stopped_error())??;
-            Ok(FileTotals { files: sum.files + files, bytes: sum.bytes + bytes })
-        })
+        results
+            .into_iter()
+            .try_fold(FileTotals::default(), |sum, result| {
+                let FileTotals { files, bytes } = result.map_err(|_| self.stopped_error())??;
+                Ok(FileTotals {
+                    files: sum.files + files,
+                    bytes: sum.bytes + bytes,
+                })
+            })
     }
 }
 
@@ -179,8 +188,14 @@ impl Write for Appender<'_> {
     /// Also evicts the file from the page cache, where it would push out the broker's records.
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let is_throttled = self.throttle.is_on.load(Ordering::Relaxed);
-        let step_bytes = if is_throttled { YIELDING_SYNC_BYTES } else { SYNC_BYTES };
-        let bytes = &bytes[..bytes.len().min(usize::try_from(step_bytes).unwrap_or(usize::MAX))];
+        let step_bytes = if is_throttled {
+            YIELDING_SYNC_BYTES
+        } else {
+            SYNC_BYTES
+        };
+        let bytes = &bytes[..bytes
+            .len()
+            .min(usize::try_from(step_bytes).unwrap_or(usize::MAX))];
         let _write_guard = is_throttled.then(|| self.throttle.write_lock.blocking_lock());
         self.file.write_all_at(&[IoSlice::new(bytes)], *self.len)?;
 
@@ -220,10 +235,17 @@ impl WriterWorker {
         match job {
             WriteJob::Append(layout, chunk) => {
                 let open_file = self.open_files.entry(partition).or_default();
-                let mode = if open_file.len == 0 { OpenMode::CreateNew } else { OpenMode::Write };
+                let mode = if open_file.len == 0 {
+                    OpenMode::CreateNew
+                } else {
+                    OpenMode::Write
+                };
                 let file = disk.open(&path, mode)?;
-                let mut out =
-                    Appender { file: &*file, len: &mut open_file.len, throttle: &self.throttle };
+                let mut out = Appender {
+                    file: &*file,
+                    len: &mut open_file.len,
+                    throttle: &self.throttle,
+                };
                 if let (Format::Parquet(compression), None) = (format, &open_file.encoder) {
                     open_file.encoder = Some(ParquetEncoder::new(&layout, *compression, &mut out)?);
                 }
@@ -234,7 +256,10 @@ impl WriterWorker {
                     }
                     (RowBuffer::Parquet(_), None) => unreachable!("a run has one format"),
                     (RowBuffer::Ndjson(lines), _) => {
-                        lines.pages.iter().try_for_each(|page| out.write_all(page))?;
+                        lines
+                            .pages
+                            .iter()
+                            .try_for_each(|page| out.write_all(page))?;
                     }
                 }
             }
@@ -268,7 +293,10 @@ impl Drop for WriterWorker {
         self.queue_capacity.close();
         for partition in self.open_files.keys() {
             // The open file may take up the last free space of the disk. If the removal fails, the next run removes it.
-            let _ = self.output_dir.disk.remove_file(&self.output_dir.temp_file_path(*partition));
+            let _ = self
+                .output_dir
+                .disk
+                .remove_file(&self.output_dir.temp_file_path(*partition));
         }
     }
 }
@@ -287,13 +315,25 @@ mod tests {
             let path = "/lake/file".as_ref();
             disk.create_dir_all("/lake".as_ref()).unwrap();
             let file = disk.open(path, OpenMode::CreateNew).unwrap();
-            ["/", "/lake"].iter().for_each(|dir| disk.sync_dir(dir.as_ref()).unwrap());
-            let yielding = DiskThrottle { is_on: yields.into(), ..DiskThrottle::default() };
-            Appender { file: &*file, len: &mut 0, throttle: &yielding }
-                .write_all(&vec![7; 600 << 10])
-                .unwrap();
+            ["/", "/lake"]
+                .iter()
+                .for_each(|dir| disk.sync_dir(dir.as_ref()).unwrap());
+            let yielding = DiskThrottle {
+                is_on: yields.into(),
+                ..DiskThrottle::default()
+            };
+            Appender {
+                file: &*file,
+                len: &mut 0,
+                throttle: &yielding,
+            }
+            .write_all(&vec![7; 600 << 10])
+            .unwrap();
             disk.crash(CrashLoss::Everything);
-            assert_eq!(disk.open(path, OpenMode::Read).unwrap().len().unwrap(), durable);
+            assert_eq!(
+                disk.open(path, OpenMode::Read).unwrap().len().unwrap(),
+                durable
+            );
         }
     }
 }

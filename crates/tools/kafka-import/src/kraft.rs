@@ -53,8 +53,15 @@ pub(crate) struct Topic {
 /// Replays Kafka's KRaft metadata log in `dir`: its newest snapshot, and then the segments after it.
 pub(crate) fn read_metadata_log(disk: &dyn Disk, dir: &Path) -> Result<KraftMetadata, ImportError> {
     let mut kraft = KraftMetadata::default();
-    let names: Vec<String> = disk.read_dir(dir)?.into_iter().map(|entry| entry.name).collect();
-    let snapshot = names.iter().filter_map(|name| Some((snapshot_end(name)?, name))).max();
+    let names: Vec<String> = disk
+        .read_dir(dir)?
+        .into_iter()
+        .map(|entry| entry.name)
+        .collect();
+    let snapshot = names
+        .iter()
+        .filter_map(|name| Some((snapshot_end(name)?, name)))
+        .max();
     let mut start_offset = Offset::ZERO;
     if let Some((end, name)) = snapshot {
         replay_file(disk, &dir.join(name), Offset::ZERO, &mut kraft)?;
@@ -81,7 +88,9 @@ pub(crate) fn read_metadata_log(disk: &dyn Disk, dir: &Path) -> Result<KraftMeta
         Some(_) => {}
         None => {
             let dir = dir.display();
-            return Err(ImportError::NotFound(format!("{dir} holds no metadata log")));
+            return Err(ImportError::NotFound(format!(
+                "{dir} holds no metadata log"
+            )));
         }
     }
 
@@ -136,11 +145,15 @@ fn replay_file(
                 (key::ABORT_TRANSACTION, _) => open_transaction = None,
                 (key::END_TRANSACTION, _) => {
                     for value in open_transaction.take().unwrap_or_default() {
-                        kraft.apply(&value).map_err(|error| corrupt(offset, &error))?;
+                        kraft
+                            .apply(&value)
+                            .map_err(|error| corrupt(offset, &error))?;
                     }
                 }
                 (_, Some(open_transaction)) => open_transaction.push(value),
-                (_, None) => kraft.apply(&value).map_err(|error| corrupt(offset, &error))?,
+                (_, None) => kraft
+                    .apply(&value)
+                    .map_err(|error| corrupt(offset, &error))?,
             }
         }
     }
@@ -193,7 +206,8 @@ impl KraftMetadata {
                  which is newer than what this version of walser reads"
             ));
         }
-        self.apply_fields(key, version, &mut reader).map_err(describe)
+        self.apply_fields(key, version, &mut reader)
+            .map_err(describe)
     }
 
     /// Decodes the fields of a KRaft metadata record with the API key `key`, and applies them. ACLs, credentials, tokens and quotas are only counted, for the report of what is not imported.
@@ -206,7 +220,10 @@ impl KraftMetadata {
         match key {
             key::TOPIC => {
                 let name = read_compact_string(reader)?.unwrap_or_default();
-                let topic = Topic { name, leader_epochs: BTreeMap::new() };
+                let topic = Topic {
+                    name,
+                    leader_epochs: BTreeMap::new(),
+                };
                 self.topics.insert(read_uuid(reader)?, topic);
             }
             key::PARTITION => {
@@ -240,7 +257,10 @@ impl KraftMetadata {
                     Ok(tag == 1)
                 })?;
 
-                let partitions = self.topics.get_mut(&topic).map(|topic| &mut topic.leader_epochs);
+                let partitions = self
+                    .topics
+                    .get_mut(&topic)
+                    .map(|topic| &mut topic.leader_epochs);
                 if let Some(epoch) = partitions.and_then(|epochs| epochs.get_mut(&partition_index))
                     && leader != NO_LEADER_CHANGE
                 {
@@ -310,14 +330,18 @@ fn read_uuid(reader: &mut Reader<'_>) -> Result<Uuid, DecodeError> {
 
 /// A compact string; `None` is null.
 fn read_compact_string(reader: &mut Reader<'_>) -> Result<Option<String>, DecodeError> {
-    let Some(len) = reader.read_uvarint()?.checked_sub(1) else { return Ok(None) };
+    let Some(len) = reader.read_uvarint()?.checked_sub(1) else {
+        return Ok(None);
+    };
     let len = reader.length(len)?;
     Ok(Some(reader.read_str(len)?.to_string()))
 }
 
 /// A compact array of entries of a fixed width.
 fn skip_array(reader: &mut Reader<'_>, width: usize) -> Result<(), DecodeError> {
-    let Some(count) = reader.read_uvarint()?.checked_sub(1) else { return Ok(()) };
+    let Some(count) = reader.read_uvarint()?.checked_sub(1) else {
+        return Ok(());
+    };
     let count = reader.length(count)?;
     reader.take(count.saturating_mul(width)).map(|_| ())
 }

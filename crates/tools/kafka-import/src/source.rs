@@ -22,8 +22,10 @@ const LOG_START_CHECKPOINT_FILE: &str = "log-start-offset-checkpoint";
 const SMALL_FILE_MAX: u64 = 64 << 20;
 
 /// Topics with states that cannot be used here.
-const SKIPPED_STATE_TOPICS: [(&str, &str); 2] =
-    [("__transaction_state", "transactions"), ("__share_group_state", "share groups")];
+const SKIPPED_STATE_TOPICS: [(&str, &str); 2] = [
+    ("__transaction_state", "transactions"),
+    ("__share_group_state", "share groups"),
+];
 
 /// What the import will copy.
 #[derive(Debug)]
@@ -127,7 +129,9 @@ impl Partition {
         let mut last_epoch = LeaderEpoch::NONE;
         let mut previous_segment: Option<&String> = None;
         for name in &self.files {
-            let Some((base_offset, names::LOG)) = names::parse_segment_file(name) else { continue };
+            let Some((base_offset, names::LOG)) = names::parse_segment_file(name) else {
+                continue;
+            };
             let path = self.dir.join(name);
             if let Some(file) = previous_segment.replace(name) {
                 if base_offset < self.log_end {
@@ -140,8 +144,9 @@ impl Partition {
                 }
                 if base_offset > self.log_end {
                     let gap_start = self.log_end;
-                    let cached_epoch =
-                        epochs.as_ref().and_then(|epochs| epochs.epoch_for_offset(gap_start));
+                    let cached_epoch = epochs
+                        .as_ref()
+                        .and_then(|epochs| epochs.epoch_for_offset(gap_start));
                     let leader_epoch = cached_epoch.unwrap_or(last_epoch);
                     self.gaps.push(OffsetGap {
                         file: file.clone(),
@@ -215,9 +220,12 @@ pub fn plan_import(
         log_starts.extend(read_log_starts(disk, dir));
     }
 
-    let dirs = metadata_dir.into_iter().chain(log_dirs.iter().map(PathBuf::as_path));
-    let metadata_dir =
-        dirs.map(|dir| dir.join(kraft::METADATA_LOG_DIR)).find(|dir| disk.exists(dir));
+    let dirs = metadata_dir
+        .into_iter()
+        .chain(log_dirs.iter().map(PathBuf::as_path));
+    let metadata_dir = dirs
+        .map(|dir| dir.join(kraft::METADATA_LOG_DIR))
+        .find(|dir| disk.exists(dir));
     let Some(metadata_dir) = metadata_dir else {
         return Err(ImportError::NotFound(format!(
             "none of the directories holds {}; give the broker's metadata.log.dir with --metadata",
@@ -237,17 +245,23 @@ pub fn plan_import(
 
     let mut missing = Vec::new();
     for (id, topic) in &kraft.topics {
-        if let Some((name, owner)) =
-            SKIPPED_STATE_TOPICS.iter().find(|(name, _)| *name == topic.name)
+        if let Some((name, owner)) = SKIPPED_STATE_TOPICS
+            .iter()
+            .find(|(name, _)| *name == topic.name)
         {
-            plan.not_imported.push(format!("the states of {owner} in topic {name}"));
+            plan.not_imported
+                .push(format!("the states of {owner} in topic {name}"));
             continue;
         }
 
         let mut partitions = Vec::new();
         for (partition_index, leader_epoch) in &topic.leader_epochs {
             let name = names::partition_dir(&topic.name, *partition_index);
-            match log_dirs.iter().map(|dir| dir.join(&name)).find(|dir| disk.exists(dir)) {
+            match log_dirs
+                .iter()
+                .map(|dir| dir.join(&name))
+                .find(|dir| disk.exists(dir))
+            {
                 Some(dir) => {
                     let log_start = log_starts.get(&(topic.name.clone(), *partition_index));
                     let log_start = log_start.copied().unwrap_or(Offset::ZERO);
@@ -278,7 +292,8 @@ pub fn plan_import(
         )));
     }
 
-    plan.topics.sort_by(|left, right| left.name.cmp(&right.name));
+    plan.topics
+        .sort_by(|left, right| left.name.cmp(&right.name));
     plan_other_metadata(&kraft, &mut plan);
     Ok(plan)
 }
@@ -293,8 +308,10 @@ fn check_dir(disk: &dyn Disk, dir: &Path) -> Result<String, ImportError> {
     };
 
     let meta = String::from_utf8_lossy(&meta).into_owned();
-    let property =
-        |key: &str| meta.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('='));
+    let property = |key: &str| {
+        meta.lines()
+            .find_map(|line| line.strip_prefix(key)?.strip_prefix('='))
+    };
     if property("walser.version").is_some() {
         return Err(ImportError::Usage(format!(
             "{dir_name} is already a data directory of walser: 'walser start --data-dir {dir_name}'"
@@ -326,7 +343,9 @@ fn plan_partition(
 ) -> Result<Partition, ImportError> {
     let metadata_file = disk.read(&dir.join(names::PARTITION_METADATA), SMALL_FILE_MAX)?;
     let metadata_file = String::from_utf8_lossy(&metadata_file).into_owned();
-    let id = metadata_file.lines().find_map(|line| line.strip_prefix("topic_id:"));
+    let id = metadata_file
+        .lines()
+        .find_map(|line| line.strip_prefix("topic_id:"));
     if id.and_then(|id| names::parse_id(id.trim())) != Some(topic_id) {
         return Err(ImportError::Failed(format!(
             "{} belongs to another topic than the one that the metadata has under this name",
@@ -340,10 +359,14 @@ fn plan_partition(
         // The other files can be rebuilt from these, or belong to operations that Kafka had not
         // finished.
         let is_needed = match names::parse_segment_file(&entry.name) {
-            Some((_, kind)) => {
-                [names::LOG, names::INDEX, names::TIME_INDEX, names::TXN_INDEX, names::SNAPSHOT]
-                    .contains(&kind)
-            }
+            Some((_, kind)) => [
+                names::LOG,
+                names::INDEX,
+                names::TIME_INDEX,
+                names::TXN_INDEX,
+                names::SNAPSHOT,
+            ]
+            .contains(&kind),
             None => [names::EPOCHS, names::PARTITION_METADATA].contains(&entry.name.as_str()),
         };
         if is_needed {
@@ -353,27 +376,47 @@ fn plan_partition(
     }
 
     // Kafka stores a log start offset only if it lies inside a segment.
-    let mut base_offsets = files.iter().filter_map(|name| match names::parse_segment_file(name) {
-        Some((base, names::LOG)) => Some(base),
-        _ => None,
-    });
+    let mut base_offsets = files
+        .iter()
+        .filter_map(|name| match names::parse_segment_file(name) {
+            Some((base, names::LOG)) => Some(base),
+            _ => None,
+        });
     let log_start = log_start.max(base_offsets.next().unwrap_or(Offset::ZERO));
     let log_end = log_start;
     let records = 0;
     let gaps = Vec::new();
-    Ok(Partition { dir, leader_epoch, files, bytes, log_start, log_end, records, gaps })
+    Ok(Partition {
+        dir,
+        leader_epoch,
+        files,
+        bytes,
+        log_start,
+        log_end,
+        records,
+        gaps,
+    })
 }
 
 /// Reads Kafka's `log-start-offset-checkpoint`: a version, a count, then topic, partition and
 /// offset.
 fn read_log_starts(disk: &dyn Disk, dir: &Path) -> BTreeMap<(String, i32), Offset> {
-    let bytes = disk.read(&dir.join(LOG_START_CHECKPOINT_FILE), SMALL_FILE_MAX).unwrap_or_default();
+    let bytes = disk
+        .read(&dir.join(LOG_START_CHECKPOINT_FILE), SMALL_FILE_MAX)
+        .unwrap_or_default();
     let parse_line = |line: &str| {
         let mut words = line.split(' ');
         let topic = words.next()?.to_owned();
-        Some(((topic, words.next()?.parse().ok()?), Offset(words.next()?.parse().ok()?)))
+        Some((
+            (topic, words.next()?.parse().ok()?),
+            Offset(words.next()?.parse().ok()?),
+        ))
     };
-    String::from_utf8_lossy(&bytes).lines().skip(2).filter_map(parse_line).collect()
+    String::from_utf8_lossy(&bytes)
+        .lines()
+        .skip(2)
+        .filter_map(parse_line)
+        .collect()
 }
 
 /// Returns those settings of a Kafka topic that Walser supports on one node, as text and typed. Adds a description of each other one to `not_imported`.
@@ -387,7 +430,9 @@ fn supported_topic_configs(
     for (key, value) in configs.into_iter().flatten() {
         // The imported cluster has one node, which could not satisfy a higher value.
         let needs_replicas = key == "min.insync.replicas" && value != "1";
-        let valid_value = validate_topic_override(key, value).ok().filter(|_| !needs_replicas);
+        let valid_value = validate_topic_override(key, value)
+            .ok()
+            .filter(|_| !needs_replicas);
         let is_supported = valid_value.is_some_and(|valid_value| {
             let previous = supported.insert(key.clone(), valid_value);
             let is_consistent = TopicConfig::resolve(&broker, &supported).is_ok();
@@ -420,13 +465,22 @@ fn plan_other_metadata(kraft: &KraftMetadata, plan: &mut ImportPlan) {
                     plan.broker_configs.insert(key.clone(), value);
                 }
                 _ => {
-                    let scope = if node.is_empty() { "all brokers" } else { node.as_str() };
-                    plan.not_imported.push(format!("setting of {scope}: {key}={value}"));
+                    let scope = if node.is_empty() {
+                        "all brokers"
+                    } else {
+                        node.as_str()
+                    };
+                    plan.not_imported
+                        .push(format!("setting of {scope}: {key}={value}"));
                 }
             }
         }
     }
-    for (kind, count) in kraft.unsupported_counts.iter().filter(|(_, count)| **count > 0) {
+    for (kind, count) in kraft
+        .unsupported_counts
+        .iter()
+        .filter(|(_, count)| **count > 0)
+    {
         plan.not_imported.push(format!("{count} {kind}"));
         plan.is_secured |= [super::kraft::ACLS, super::kraft::SCRAM].contains(kind);
     }

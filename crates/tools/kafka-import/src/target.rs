@@ -27,7 +27,9 @@ pub fn copy_partitions(
 ) -> Result<(), ImportError> {
     let target_root = dir.path();
     for partition in plan.topics.iter().flat_map(|topic| &topic.partitions) {
-        let Some(name) = partition.dir.file_name() else { continue };
+        let Some(name) = partition.dir.file_name() else {
+            continue;
+        };
         let dir = target_root.join(name);
         disk.create_private_dir(&dir)?;
         for file in &partition.files {
@@ -40,7 +42,9 @@ pub fn copy_partitions(
     }
 
     disk.sync_all(target_root)?;
-    plan.topics.iter().try_for_each(|topic| verify_copied_logs(dir, topic, on_progress))
+    plan.topics
+        .iter()
+        .try_for_each(|topic| verify_copied_logs(dir, topic, on_progress))
 }
 
 /// Appends empty batches for the offsets that Kafka's cleaner has removed at the end of a segment. Walser's logs need them to tell a compacted segment from a truncated one.
@@ -81,7 +85,10 @@ fn verify_copied_logs(
 ) -> Result<(), ImportError> {
     let import_error = |error: &dyn std::fmt::Display| ImportError::Failed(error.to_string());
     for (partition_index, partition) in (0..).zip(&topic.partitions) {
-        let range = (partition.log_start.min(partition.log_end), partition.log_end);
+        let range = (
+            partition.log_start.min(partition.log_end),
+            partition.log_end,
+        );
         let log = dir
             .adopt_log(
                 &topic.name,
@@ -91,7 +98,8 @@ fn verify_copied_logs(
                 range,
             )
             .map_err(|error| import_error(&error))?;
-        log.scrub(&Unthrottled).map_err(|error| import_error(&error))?;
+        log.scrub(&Unthrottled)
+            .map_err(|error| import_error(&error))?;
 
         if let Some(damage) = log.damaged_ranges().first() {
             return Err(ImportError::Failed(format!(
@@ -122,8 +130,10 @@ fn verify_copied_logs(
 pub fn metadata_operations(node: NodeId, plan: &ImportPlan) -> Vec<Operation> {
     let adopt = |topic: &Topic| {
         // The new epoch must exceed that of the last Kafka leader, which is in the records.
-        let epochs =
-            topic.partitions.iter().map(|partition| LeaderEpoch(partition.leader_epoch.max(0) + 1));
+        let epochs = topic
+            .partitions
+            .iter()
+            .map(|partition| LeaderEpoch(partition.leader_epoch.max(0) + 1));
         let adopted = AdoptedTopic {
             id: TopicId(topic.id),
             name: topic.name.clone(),
@@ -140,11 +150,19 @@ pub fn metadata_operations(node: NodeId, plan: &ImportPlan) -> Vec<Operation> {
 
     let settings = (!plan.broker_configs.is_empty()).then(|| {
         let change = ConfigChange::Replace(plan.broker_configs.clone());
-        let alterations =
-            vec![ConfigAlteration { resource: ConfigResource::ClusterDefault, change }];
+        let alterations = vec![ConfigAlteration {
+            resource: ConfigResource::ClusterDefault,
+            change,
+        }];
         Operation::AlterConfigs { alterations }
     });
-    let mark_secured =
-        plan.is_secured.then(|| Operation::ChangePolicy(vec![access::PolicyChange::MarkSecured]));
-    plan.topics.iter().map(adopt).chain(settings).chain(mark_secured).collect()
+    let mark_secured = plan
+        .is_secured
+        .then(|| Operation::ChangePolicy(vec![access::PolicyChange::MarkSecured]));
+    plan.topics
+        .iter()
+        .map(adopt)
+        .chain(settings)
+        .chain(mark_secured)
+        .collect()
 }

@@ -69,7 +69,11 @@ impl DatabaseAddress {
         let hosts = hosts_and_ports(&settings, get_env("PGPORT").as_deref())?;
         let is_local = hosts.iter().all(|(host, _)| is_loopback(host));
         let format_server = |(host, port): (&str, u16)| {
-            if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+            if host.contains(':') {
+                format!("[{host}]:{port}")
+            } else {
+                format!("{host}:{port}")
+            }
         };
         Ok(DatabaseAddress {
             config: driver_config(&settings)?,
@@ -127,7 +131,12 @@ fn hosts_and_ports<'a>(
     env_port: Option<&str>,
 ) -> Result<Vec<(&'a str, u16)>, OutboxError> {
     let items = Vec::from_iter(settings.get("host").map_or("", String::as_str).split(','));
-    let ports = Vec::from_iter(settings.get("port").into_iter().flat_map(|ports| ports.split(',')));
+    let ports = Vec::from_iter(
+        settings
+            .get("port")
+            .into_iter()
+            .flat_map(|ports| ports.split(',')),
+    );
     if ports.len() > 1 && ports.len() != items.len() {
         return Err(invalid(format!(
             "the URL has {} hosts and {} ports",
@@ -139,19 +148,26 @@ fn hosts_and_ports<'a>(
     let mut hosts = Vec::new();
     for (index, item) in items.into_iter().enumerate() {
         if item.starts_with('/') {
-            return Err(invalid("Unix sockets are not supported; name a host such as localhost"));
+            return Err(invalid(
+                "Unix sockets are not supported; name a host such as localhost",
+            ));
         }
         let (host, inline_port) = match item.strip_prefix('[').and_then(|rest| rest.split_once(']'))
         {
             Some((host, rest)) => (host, rest.trim_start_matches(':')),
             None => {
                 // Several colons without brackets are an IPv6 address that has no port.
-                item.split_once(':').filter(|(_, port)| !port.contains(':')).unwrap_or((item, ""))
+                item.split_once(':')
+                    .filter(|(_, port)| !port.contains(':'))
+                    .unwrap_or((item, ""))
             }
         };
 
-        let port_candidates =
-            [ports.get(index).or(ports.first()).copied(), Some(inline_port), env_port];
+        let port_candidates = [
+            ports.get(index).or(ports.first()).copied(),
+            Some(inline_port),
+            env_port,
+        ];
         let port = port_candidates
             .into_iter()
             .flatten()
@@ -173,7 +189,9 @@ fn is_loopback(host: &str) -> bool {
 fn tls_settings(settings: &Settings, is_local: bool) -> Result<Option<TlsSettings>, OutboxError> {
     let get = |name| settings.get(name).map(String::as_str);
     let root_cert = get("sslrootcert");
-    let ca_file = root_cert.filter(|path| *path != "system").map(PathBuf::from);
+    let ca_file = root_cert
+        .filter(|path| *path != "system")
+        .map(PathBuf::from);
     // In the modes `allow` and `prefer`, plaintext is used only for local hosts, and only if no other option implies TLS.
     let needs_tls = !is_local || root_cert.is_some() || get("channel_binding") == Some("require");
 
@@ -183,7 +201,11 @@ fn tls_settings(settings: &Settings, is_local: bool) -> Result<Option<TlsSetting
         None | Some("allow" | "prefer" | "verify-full") => false,
         // The host name may only be ignored with a private CA, since anybody can get a certificate from a public one.
         Some("require" | "verify-ca") => ca_file.is_some() && get("sslaccept") != Some("strict"),
-        Some(_) => return Err(invalid("sslmode is disable, require, verify-ca or verify-full")),
+        Some(_) => {
+            return Err(invalid(
+                "sslmode is disable, require, verify-ca or verify-full",
+            ));
+        }
     };
     let truststore = ca_file.map(|path| KeyStoreSource::File(path, Secret::default()));
     Ok(Some(TlsSettings {

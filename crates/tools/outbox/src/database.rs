@@ -53,8 +53,12 @@ impl Database {
                     .await,
             )
         };
-        let mut attempts: FuturesUnordered<_> =
-            address.servers.iter().map(String::as_str).map(attempt).collect();
+        let mut attempts: FuturesUnordered<_> = address
+            .servers
+            .iter()
+            .map(String::as_str)
+            .map(attempt)
+            .collect();
 
         let mut reasons = Vec::new();
         let mut rejection = None;
@@ -72,13 +76,19 @@ impl Database {
 
     /// Finds the two tables that the relay needs for an outbox table: the queue of unpublished rows, and the state table with the batches in flight. They are in the relay's own schema, or in the schema of the outbox.
     pub(crate) async fn find_relay_tables(&self) -> Result<RelayTables, OutboxError> {
-        let OutboxTable { outbox, name, schema, relay_schema } = &self.table;
+        let OutboxTable {
+            outbox,
+            name,
+            schema,
+            relay_schema,
+        } = &self.table;
         let sql = "SELECT nspname::text, relowner IN (SELECT relowner FROM pg_class WHERE oid = to_regclass($1))
             FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace
             WHERE relname = $2::text::name AND nspname::text IN ($3, $4) ORDER BY pg_class.oid";
         let queue_name = format!("{name}{QUEUE_SUFFIX}");
         let candidates = with_database_timeout(
-            self.client.query(sql, &[outbox, &queue_name, schema, relay_schema]),
+            self.client
+                .query(sql, &[outbox, &queue_name, schema, relay_schema]),
         )
         .await?;
 
@@ -98,11 +108,19 @@ impl Database {
         &self,
         work: impl Future<Output = Result<T, OutboxError>>,
     ) -> Result<T, OutboxError> {
-        self.client.batch_execute(&format!("BEGIN; SET LOCAL {SEARCH_PATH}")).await?;
+        self.client
+            .batch_execute(&format!("BEGIN; SET LOCAL {SEARCH_PATH}"))
+            .await?;
         let outcome = work.await;
 
-        let end_result =
-            self.client.batch_execute(if outcome.is_ok() { "COMMIT" } else { "ROLLBACK" }).await;
+        let end_result = self
+            .client
+            .batch_execute(if outcome.is_ok() {
+                "COMMIT"
+            } else {
+                "ROLLBACK"
+            })
+            .await;
         outcome.and_then(|value| Ok(end_result.map(|()| value)?))
     }
 
@@ -148,18 +166,35 @@ impl Database {
         table: &OutboxTable,
     ) -> Result<Database, OutboxError> {
         let mut config = address.config.clone();
-        config.ssl_mode(if address.tls.is_some() { SslMode::Require } else { SslMode::Disable });
-        let connector = address.tls.as_ref().map(|tls| Connector::new(env, tls)).transpose();
+        config.ssl_mode(if address.tls.is_some() {
+            SslMode::Require
+        } else {
+            SslMode::Disable
+        });
+        let connector = address
+            .tls
+            .as_ref()
+            .map(|tls| Connector::new(env, tls))
+            .transpose();
         let connector = connector.map_err(|error| OutboxError::Invalid(error.to_string()))?;
 
         let stream = security::connect(env, server).await;
         let stream = stream.map_err(|error| OutboxError::Unreachable(error.to_string()))?;
-        let host =
-            server.rsplit_once(':').map_or(server, |(host, _)| host).trim_matches(['[', ']']);
-        let handshake = TlsHandshake { connector, host: host.to_owned() };
+        let host = server
+            .rsplit_once(':')
+            .map_or(server, |(host, _)| host)
+            .trim_matches(['[', ']']);
+        let handshake = TlsHandshake {
+            connector,
+            host: host.to_owned(),
+        };
         let (client, connection) = config.connect_raw(stream, handshake).await?;
         let task = env::spawn(async { connection.await.ok() }).abort_handle();
-        let database = Database { client, table: table.clone(), connection_task: task };
+        let database = Database {
+            client,
+            table: table.clone(),
+            connection_task: task,
+        };
         let sql = "SELECT current_setting('server_version_num')::int / 10000, current_setting('server_encoding'),
             current_setting('transaction_read_only')";
         let row = database
@@ -174,7 +209,9 @@ impl Database {
                 "the outbox needs a database with an encoding, and not SQL_ASCII".to_owned(),
             )),
             // This counts as unreachable, and so as retriable, because a failover can make the server writable.
-            (.., "on") => Err(OutboxError::Unreachable("the server is read-only".to_owned())),
+            (.., "on") => Err(OutboxError::Unreachable(
+                "the server is read-only".to_owned(),
+            )),
             _ => Ok(database),
         }
     }
@@ -192,7 +229,10 @@ pub(crate) async fn with_database_timeout<T, E: Into<OutboxError>>(
 ) -> Result<T, OutboxError> {
     let timeout_error =
         || OutboxError::Unreachable(format!("no answer in {} s", DATABASE_WAIT.as_secs()));
-    env::clock::timeout(DATABASE_WAIT, work).await.ok_or_else(timeout_error)?.map_err(Into::into)
+    env::clock::timeout(DATABASE_WAIT, work)
+        .await
+        .ok_or_else(timeout_error)?
+        .map_err(Into::into)
 }
 
 struct TlsHandshake {
@@ -209,7 +249,10 @@ impl TlsConnect<Stream> for TlsHandshake {
     fn connect(self, stream: Stream) -> Self::Future {
         Box::pin(async move {
             let connector = self.connector.ok_or(io::ErrorKind::Unsupported)?;
-            connector.secure(stream, self.host).await.map(PostgresTlsStream)
+            connector
+                .secure(stream, self.host)
+                .await
+                .map(PostgresTlsStream)
         })
     }
 }

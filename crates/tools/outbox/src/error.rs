@@ -128,14 +128,20 @@ mod tests {
             "password authentication failed",
             "no such database: shop",
         ] {
-            assert!(!classify_pooler_error(text.to_owned()).is_retriable(), "{text}");
+            assert!(
+                !classify_pooler_error(text.to_owned()).is_retriable(),
+                "{text}"
+            );
         }
         for text in [
             "query_wait_timeout",
             "server conn crashed?",
             "no more connections allowed (max_client_conn)",
         ] {
-            assert!(classify_pooler_error(text.to_owned()).is_retriable(), "{text}");
+            assert!(
+                classify_pooler_error(text.to_owned()).is_retriable(),
+                "{text}"
+            );
         }
     }
 }

@@ -40,7 +40,9 @@ pub(crate) async fn serve_metrics(
     options: &Options,
     counters: &RelayCounters,
 ) -> Result<(), OutboxError> {
-    let Some(address) = options.metrics_address else { return Ok(()) };
+    let Some(address) = options.metrics_address else {
+        return Ok(());
+    };
     let mut listener = env.net.listen(address).await.map_err(|error| {
         OutboxError::Invalid(format!("cannot serve the metrics on {address}: {error}"))
     })?;
@@ -48,14 +50,18 @@ pub(crate) async fn serve_metrics(
         let mut response = Response::new(Full::<Bytes>::default());
         if request.uri().path() == "/metrics" {
             let status = async {
-                Database::connect(env, &options.address, &options.table).await?.status().await
+                Database::connect(env, &options.address, &options.table)
+                    .await?
+                    .status()
+                    .await
             };
             // Half of the request's time is left to respond without the queue's metrics if the database is slow.
             let status = timeout(SCRAPE_WAIT / 2, status).await.and_then(Result::ok);
             *response.body_mut() = format_metrics(counters, status).into();
-            response
-                .headers_mut()
-                .insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; version=0.0.4"));
+            response.headers_mut().insert(
+                CONTENT_TYPE,
+                HeaderValue::from_static("text/plain; version=0.0.4"),
+            );
         } else {
             *response.status_mut() = StatusCode::NOT_FOUND;
         }
@@ -78,23 +84,48 @@ pub(crate) async fn serve_metrics(
 /// Formats the outbox relay's metrics for Prometheus. Those of its queue table are left out without a `status`.
 fn format_metrics(counters: &RelayCounters, status: Option<Status>) -> String {
     let line = |name: &str, help: &str, value: &dyn std::fmt::Display| {
-        let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
+        let kind = if name.ends_with("_total") {
+            "counter"
+        } else {
+            "gauge"
+        };
         let name = format!("walser_outbox_{name}");
         format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}\n")
     };
 
-    let RelayCounters { is_active, published, rejected: refused, database_errors, broker_errors } =
-        counters;
+    let RelayCounters {
+        is_active,
+        published,
+        rejected: refused,
+        database_errors,
+        broker_errors,
+    } = counters;
     let relay_lines = [
         line(
             "active",
             "1 if this relay works, and 0 if it stands by or has failed.",
             &u8::from(is_active.get()),
         ),
-        line("published_total", "Rows that this relay has published.", &published.get()),
-        line("refused_total", "Rows that this relay has set aside.", &refused.get()),
-        line("database_errors_total", "Failures of the database.", &database_errors.get()),
-        line("broker_errors_total", "Failures of the broker.", &broker_errors.get()),
+        line(
+            "published_total",
+            "Rows that this relay has published.",
+            &published.get(),
+        ),
+        line(
+            "refused_total",
+            "Rows that this relay has set aside.",
+            &refused.get(),
+        ),
+        line(
+            "database_errors_total",
+            "Failures of the database.",
+            &database_errors.get(),
+        ),
+        line(
+            "broker_errors_total",
+            "Failures of the broker.",
+            &broker_errors.get(),
+        ),
         line(
             "database_up",
             "1 if the database has told the state of the queue.",
@@ -104,13 +135,21 @@ fn format_metrics(counters: &RelayCounters, status: Option<Status>) -> String {
 
     let queue_lines = status.map(|status| {
         [
-            line("trigger", "1 if new rows reach the queue.", &u8::from(status.has_trigger)),
+            line(
+                "trigger",
+                "1 if new rows reach the queue.",
+                &u8::from(status.has_trigger),
+            ),
             line(
                 "lag_seconds",
                 "The age of the oldest row that waits for the relay.",
                 &status.lag_seconds,
             ),
-            line("waiting_rows", "Rows that wait for the relay.", &status.waiting),
+            line(
+                "waiting_rows",
+                "Rows that wait for the relay.",
+                &status.waiting,
+            ),
             line("refused_rows", "Rows that are set aside.", &status.refused),
             line(
                 "blocked_rows",
@@ -119,5 +158,8 @@ fn format_metrics(counters: &RelayCounters, status: Option<Status>) -> String {
             ),
         ]
     });
-    relay_lines.into_iter().chain(queue_lines.into_iter().flatten()).collect()
+    relay_lines
+        .into_iter()
+        .chain(queue_lines.into_iter().flatten())
+        .collect()
 }

@@ -123,7 +123,10 @@ impl PlannedBatch {
     }
 
     pub(crate) fn next_sequence(&self) -> i32 {
-        sequence::add(self.sequence, self.rows.len().try_into().unwrap_or(i32::MAX))
+        sequence::add(
+            self.sequence,
+            self.rows.len().try_into().unwrap_or(i32::MAX),
+        )
     }
 }
 
@@ -157,9 +160,10 @@ impl BatchPlanner {
                 _ if row.is_blocked || key.is_some_and(|key| blocked_keys.contains(&key)) => {
                     Err(None)
                 }
-                _ if row.bytes > ROW_BYTES_MAX => {
-                    Err(Some(format!("the row has more than {} MiB", ROW_BYTES_MAX >> 20)))
-                }
+                _ if row.bytes > ROW_BYTES_MAX => Err(Some(format!(
+                    "the row has more than {} MiB",
+                    ROW_BYTES_MAX >> 20
+                ))),
                 lookup => lookup.as_ref().map_err(|reason| Some(reason.clone())),
             };
 
@@ -174,30 +178,34 @@ impl BatchPlanner {
 
             let keyless_key = (row.row_number / KEYLESS_ROWS_PER_PARTITION).to_be_bytes();
             let partition_key = row.key.as_deref().unwrap_or(&keyless_key);
-            let topic_partition =
-                (topic.name.clone(), partition_for_key(partition_key, topic.partitions.len()));
+            let topic_partition = (
+                topic.name.clone(),
+                partition_for_key(partition_key, topic.partitions.len()),
+            );
             let rows_max = self
                 .bisections
                 .get(&topic_partition)
                 .map_or(ROUND_ROWS_MAX, |bisection| bisection.rows_max);
             let (batch, bytes) =
-                batches.entry(topic_partition).or_insert_with_key(|topic_partition| {
-                    let batch = PlannedBatch {
-                        topic: topic_partition.0.clone(),
-                        topic_id: topic.id,
-                        partition: topic_partition.1,
-                        producer: producer.0.0,
-                        epoch: producer.1.0,
-                        sequence: self
-                            .sequences
-                            .get(&(topic_partition.clone(), topic.id))
-                            .copied()
-                            .unwrap_or(0),
-                        rows: Vec::new(),
-                        newest: Duration::ZERO,
-                    };
-                    (batch, 0)
-                });
+                batches
+                    .entry(topic_partition)
+                    .or_insert_with_key(|topic_partition| {
+                        let batch = PlannedBatch {
+                            topic: topic_partition.0.clone(),
+                            topic_id: topic.id,
+                            partition: topic_partition.1,
+                            producer: producer.0.0,
+                            epoch: producer.1.0,
+                            sequence: self
+                                .sequences
+                                .get(&(topic_partition.clone(), topic.id))
+                                .copied()
+                                .unwrap_or(0),
+                            rows: Vec::new(),
+                            newest: Duration::ZERO,
+                        };
+                        (batch, 0)
+                    });
 
             // Rows that are left out count too, so that no later one overtakes them.
             *bytes += row.bytes;
@@ -206,7 +214,10 @@ impl BatchPlanner {
                 batch.newest = batch.newest.max(row.created);
             }
         }
-        (batches.into_values().map(|(batch, _)| batch).collect(), update)
+        (
+            batches.into_values().map(|(batch, _)| batch).collect(),
+            update,
+        )
     }
 
     /// Applies the broker's response to one batch of outbox rows. Adds the rows to `update` as published or as on hold (not sent until released). After a success, advances the idempotent producer's sequence number.
@@ -229,8 +240,10 @@ impl BatchPlanner {
         match outcome {
             SendOutcome::Stored => {
                 update.published_rows.extend(&batch.rows);
-                self.sequences
-                    .insert((topic_partition.clone(), batch.topic_id), batch.next_sequence());
+                self.sequences.insert(
+                    (topic_partition.clone(), batch.topic_id),
+                    batch.next_sequence(),
+                );
                 // Once the rows of the rejected batch are past, the batch size grows again.
                 if let Some(active_bisection) = self
                     .bisections
@@ -243,22 +256,35 @@ impl BatchPlanner {
             SendOutcome::StaleProducer => self.producer = None,
             SendOutcome::AllRejected(reason) => {
                 update.rows_on_hold.extend(
-                    batch.rows.iter().map(|row_number| (*row_number, Some(reason.clone()))),
+                    batch
+                        .rows
+                        .iter()
+                        .map(|row_number| (*row_number, Some(reason.clone()))),
                 );
             }
-            SendOutcome::RecordsRejected { reason, record_errors } => {
+            SendOutcome::RecordsRejected {
+                reason,
+                record_errors,
+            } => {
                 update.rejecting_topics.push(batch.topic.clone());
                 let on_hold_before = update.rows_on_hold.len();
                 let hold_entry =
                     |(index, reason): (usize, _)| Some((*batch.rows.get(index)?, Some(reason)));
-                update.rows_on_hold.extend(record_errors.into_iter().filter_map(hold_entry));
+                update
+                    .rows_on_hold
+                    .extend(record_errors.into_iter().filter_map(hold_entry));
                 if update.rows_on_hold.len() == on_hold_before {
                     if batch.rows.len() == 1 {
                         update.rows_on_hold.push((last_row_number, Some(reason)));
                     }
                     let rows_max = batch.rows.len().div_ceil(2);
-                    self.bisections
-                        .insert(topic_partition, Bisection { rows_max, last_row_number });
+                    self.bisections.insert(
+                        topic_partition,
+                        Bisection {
+                            rows_max,
+                            last_row_number,
+                        },
+                    );
                 }
             }
         }

@@ -36,7 +36,10 @@ impl Database {
     /// Configures the PostgreSQL session for the outbox relay, and returns the relay's tables. Creates the single row of the state table if it is missing. Fails if a table is missing, or the relay lacks a privilege.
     pub(crate) async fn prepare_relay(&self) -> Result<RelayTables, OutboxError> {
         let tables = self.transaction(self.find_relay_tables()).await?;
-        let RelayTables { queue, state: state_table } = &tables;
+        let RelayTables {
+            queue,
+            state: state_table,
+        } = &tables;
         let idle_timeout_ms = SILENCE_MAX.as_millis();
         // The queue is empty most of the time, so its statistics would favour sequential scans. The `enable_` settings force index scans. The idle timeout frees the lock of a relay that hangs. The statements with `WHERE false` only test the privileges.
         let sql = format!(
@@ -51,21 +54,24 @@ impl Database {
         with_database_timeout(self.client.batch_execute(&sql)).await?;
 
         // The row is missing after a restore of a schema-only dump. Its version fences other relays, so it starts from the clock, where no earlier relay has been.
-        if with_database_timeout(self.client.query_opt(&format!("SELECT FROM {state_table}"), &[]))
-            .await?
-            .is_none()
+        if with_database_timeout(
+            self.client
+                .query_opt(&format!("SELECT FROM {state_table}"), &[]),
+        )
+        .await?
+        .is_none()
         {
             let sql = format!(
                 "INSERT INTO {state_table} (version) VALUES (extract(epoch FROM now()) * 1e6) ON CONFLICT DO NOTHING"
             );
-            with_database_timeout(self.client.batch_execute(&sql)).await.map_err(|error| {
-                match error {
+            with_database_timeout(self.client.batch_execute(&sql))
+                .await
+                .map_err(|error| match error {
                     OutboxError::Denied(_) => {
                         OutboxError::NotSetUp(format!("{state_table} is empty"))
                     }
                     error => error,
-                }
-            })?;
+                })?;
         }
         Ok(tables)
     }
@@ -86,8 +92,9 @@ const ROW_SIZE_SQL: &str =
 async fn select_columns(database: &Database, queue: &str) -> Result<String, OutboxError> {
     let sql =
         "SELECT FROM pg_attribute WHERE attrelid = $1::text::regclass AND attname = 'binary_key'";
-    let has_column =
-        with_database_timeout(database.client.query_opt(sql, &[&queue])).await?.is_some();
+    let has_column = with_database_timeout(database.client.query_opt(sql, &[&queue]))
+        .await?
+        .is_some();
     let binary_key = if has_column { "binary_key" } else { "NULL" };
     Ok(format!(
         "number, id, topic, coalesce({binary_key}, convert_to(key, 'UTF8')), type,
@@ -114,7 +121,10 @@ fn parse_row(row: &tokio_postgres::Row) -> Result<QueuedRow, tokio_postgres::Err
         event_type: row.try_get(4)?,
         payload: row.try_get(5)?,
         bytes: row.try_get(6)?,
-        created: row.try_get::<_, SystemTime>(7)?.duration_since(UNIX_EPOCH).unwrap_or_default(),
+        created: row
+            .try_get::<_, SystemTime>(7)?
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default(),
         is_blocked: row.try_get(8)?,
     })
 }
@@ -132,7 +142,10 @@ impl<'a> OutboxQueue<'a> {
         tables: &'a RelayTables,
     ) -> Result<(OutboxQueue<'a>, Vec<PlannedBatch>), OutboxError> {
         let client = &database.client;
-        let RelayTables { queue, state: state_table } = tables;
+        let RelayTables {
+            queue,
+            state: state_table,
+        } = tables;
         let fence_sql =
             format!("UPDATE {state_table} SET version = version + 1 RETURNING version, batches");
         let state_row = with_database_timeout(client.query_opt(&fence_sql, &[])).await?;
@@ -212,7 +225,9 @@ impl<'a> OutboxQueue<'a> {
         excluded_topics: &[&str],
     ) -> Result<Vec<QueuedRow>, OutboxError> {
         let rows = with_database_timeout(
-            self.database.client.query(&self.read_statement, &[&excluded_topics]),
+            self.database
+                .client
+                .query(&self.read_statement, &[&excluded_topics]),
         )
         .await?;
         Ok(rows.iter().map(parse_row).collect::<Result<_, _>>()?)
@@ -223,8 +238,10 @@ impl<'a> OutboxQueue<'a> {
         &self,
         batches: &[PlannedBatch],
     ) -> Result<Vec<QueuedRow>, OutboxError> {
-        let row_numbers: Vec<i64> =
-            batches.iter().flat_map(|batch| batch.rows.iter().copied()).collect();
+        let row_numbers: Vec<i64> = batches
+            .iter()
+            .flat_map(|batch| batch.rows.iter().copied())
+            .collect();
         let sql = format!(
             "SELECT {}, false FROM (SELECT *, {ROW_SIZE_SQL} AS size FROM {}) sized
             WHERE {} ORDER BY number",
@@ -244,14 +261,19 @@ impl<'a> OutboxQueue<'a> {
             self.tables.queue
         );
         let rows = with_database_timeout(self.database.client.query(&sql, &[])).await?;
-        rows.iter().map(|row| Ok((row.try_get(0)?, row.try_get(1)?))).collect()
+        rows.iter()
+            .map(|row| Ok((row.try_get(0)?, row.try_get(1)?)))
+            .collect()
     }
 
     /// Takes these rows of the outbox's queue table off hold, so that the relay sends them again. Fails if another relay has fenced this one.
     ///
     /// Each row keeps its error text. That marks it as a retry: once it is published, the other rows of its topic are released too.
     pub(crate) async fn release_rows(&mut self, row_numbers: &[i64]) -> Result<(), OutboxError> {
-        let RelayTables { queue, state: state_table } = self.tables;
+        let RelayTables {
+            queue,
+            state: state_table,
+        } = self.tables;
         let sql = format!(
             "WITH own AS (
                 UPDATE {state_table} SET version = version + 1 WHERE version = $1 RETURNING 1
@@ -260,7 +282,9 @@ impl<'a> OutboxQueue<'a> {
             ) SELECT FROM own"
         );
         let changed_rows = with_database_timeout(
-            self.database.client.execute(&sql, &[&self.version, &row_numbers]),
+            self.database
+                .client
+                .execute(&sql, &[&self.version, &row_numbers]),
         )
         .await?;
         self.advance_version(changed_rows)
@@ -273,7 +297,9 @@ impl<'a> OutboxQueue<'a> {
     ) -> Result<(), OutboxError> {
         let text = batches_to_json(batches)?;
         let changed = with_database_timeout(
-            self.database.client.execute(&self.save_batches_statement, &[&self.version, &text]),
+            self.database
+                .client
+                .execute(&self.save_batches_statement, &[&self.version, &text]),
         )
         .await?;
         self.advance_version(changed)
@@ -291,7 +317,13 @@ impl<'a> OutboxQueue<'a> {
         let unresolved_batches = batches_to_json(&update.unresolved_batches)?;
         let changed_rows = with_database_timeout(client.execute(
             &self.update_statement,
-            &[&self.version, &update.published_rows, &rows_on_hold, &reasons, &unresolved_batches],
+            &[
+                &self.version,
+                &update.published_rows,
+                &rows_on_hold,
+                &reasons,
+                &unresolved_batches,
+            ],
         ))
         .await?;
         self.advance_version(changed_rows)
@@ -300,6 +332,10 @@ impl<'a> OutboxQueue<'a> {
     /// Follows the fencing version in the state table, which each of the relay's statements increments. `changed` is the statement's row count. It is 0 if the version did not match, because another program has fenced this relay.
     fn advance_version(&mut self, changed: u64) -> Result<(), OutboxError> {
         self.version += 1;
-        if changed == 1 { Ok(()) } else { Err(OutboxError::Fenced) }
+        if changed == 1 {
+            Ok(())
+        } else {
+            Err(OutboxError::Fenced)
+        }
     }
 }

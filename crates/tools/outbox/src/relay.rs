@@ -94,22 +94,39 @@ impl Relay<'_> {
             }
 
             last_error = text;
-            sleep(env::exponential_backoff(PAUSES.0, PAUSES.1, earlier_failures)).await;
+            sleep(env::exponential_backoff(
+                PAUSES.0,
+                PAUSES.1,
+                earlier_failures,
+            ))
+            .await;
         }
         Ok(())
     }
 
     /// Connects to the database and the broker, stands by until it has the advisory lock of the active relay, and then publishes the outbox until it stops or fails.
     async fn run_session(&self) -> Result<(), OutboxError> {
-        let Options { address, table, broker_env, bootstrap, client, .. } = self.options;
+        let Options {
+            address,
+            table,
+            broker_env,
+            bootstrap,
+            client,
+            ..
+        } = self.options;
         let database = Database::connect(self.env, address, table).await?;
-        database.require_dedicated_session(self.env, address).await?;
+        database
+            .require_dedicated_session(self.env, address)
+            .await?;
         let tables = database.prepare_relay().await?;
         let working = async {
             let cluster = Cluster::connect(broker_env, bootstrap, client.clone()).await?;
             self.has_started.set(true);
             if !database.try_lock(&tables).await? {
-                tracing::info!(table = table.outbox, "another relay works; this one stands by");
+                tracing::info!(
+                    table = table.outbox,
+                    "another relay works; this one stands by"
+                );
                 while !database.try_lock(&tables).await? {
                     if self.is_stopping.get() {
                         return Ok(());
@@ -163,7 +180,12 @@ impl Relay<'_> {
                 !batch.rows.is_empty()
             });
             publisher
-                .send_batches(inherited_batches, &rows, Attempt::Resend, QueueUpdate::default())
+                .send_batches(
+                    inherited_batches,
+                    &rows,
+                    Attempt::Resend,
+                    QueueUpdate::default(),
+                )
                 .await?;
         }
 
@@ -232,8 +254,10 @@ impl Publisher<'_> {
         // That query reads all rows on hold. Pausing 20 times as long as it took keeps its load on the database near 5%.
         let pause = RETRY_PAUSE.max(query_start.elapsed() * 20);
 
-        let topics =
-            self.sender.resolve_topics(oldest_rows.keys().map(String::as_str).collect()).await?;
+        let topics = self
+            .sender
+            .resolve_topics(oldest_rows.keys().map(String::as_str).collect())
+            .await?;
         let usable = oldest_rows
             .iter()
             .filter(|(topic, _)| topics.get(topic.as_str()).is_some_and(Result::is_ok));
@@ -255,13 +279,18 @@ impl Publisher<'_> {
         attempt: Attempt,
         mut update: QueueUpdate,
     ) -> Result<QueueUpdate, OutboxError> {
-        let outcomes =
-            join_all(batches.iter().map(|batch| self.sender.send(batch, rows, attempt))).await;
+        let outcomes = join_all(
+            batches
+                .iter()
+                .map(|batch| self.sender.send(batch, rows, attempt)),
+        )
+        .await;
         let mut failure = None;
         for (batch, outcome) in batches.into_iter().zip(outcomes) {
             match outcome {
                 Ok((outcome, last_attempt)) => {
-                    self.planner.record_outcome(&batch, outcome, last_attempt, &mut update);
+                    self.planner
+                        .record_outcome(&batch, outcome, last_attempt, &mut update);
                 }
                 Err(error) => {
                     update.unresolved_batches.push(batch);
@@ -271,17 +300,29 @@ impl Publisher<'_> {
         }
         self.queue.apply_update(&update).await?;
 
-        let reasons = update.rows_on_hold.iter().filter_map(|(_, reason)| reason.as_deref());
+        let reasons = update
+            .rows_on_hold
+            .iter()
+            .filter_map(|(_, reason)| reason.as_deref());
         // The suffix of a row's error text says whether the relay retries it automatically.
-        if reasons.clone().any(|reason| reason.ends_with(AUTO_RETRY_SUFFIX)) {
-            self.next_retry.get_or_insert_with(|| Deadline::after(RETRY_PAUSE));
+        if reasons
+            .clone()
+            .any(|reason| reason.ends_with(AUTO_RETRY_SUFFIX))
+        {
+            self.next_retry
+                .get_or_insert_with(|| Deadline::after(RETRY_PAUSE));
         }
         let (wait_reasons, reasons): (Vec<&str>, Vec<&str>) =
             reasons.partition(|reason| reason.ends_with(WAITING_SUFFIX));
-        if let Some(reason) =
-            wait_reasons.iter().min().filter(|reason| **reason != self.last_wait_reason)
+        if let Some(reason) = wait_reasons
+            .iter()
+            .min()
+            .filter(|reason| **reason != self.last_wait_reason)
         {
-            tracing::warn!(reason, "rows wait for their topic; 'walser outbox status' lists them");
+            tracing::warn!(
+                reason,
+                "rows wait for their topic; 'walser outbox status' lists them"
+            );
             (*reason).clone_into(&mut self.last_wait_reason);
         }
         if let Some(first_reason) = reasons.first() {

@@ -52,7 +52,10 @@ pub(crate) fn quote_identifier(name: &str) -> String {
 /// Quotes an SQL string literal, so that it is right with any value of `standard_conforming_strings`.
 pub(crate) fn quote_literal(text: &str) -> String {
     let prefix = if text.contains('\\') { "E" } else { "" };
-    format!("{prefix}'{}'", text.replace('\\', "\\\\").replace('\'', "''"))
+    format!(
+        "{prefix}'{}'",
+        text.replace('\\', "\\\\").replace('\'', "''")
+    )
 }
 
 impl OutboxTable {
@@ -67,8 +70,11 @@ impl OutboxTable {
         // The relay's tables are named after the outbox, so its name must leave space for the longest suffix.
         check_name(table, NAME_BYTES_MAX - STATE_TABLE_SUFFIX.len())?;
 
-        let base_name =
-            if schema == "public" { table.to_owned() } else { format!("{schema}_{table}") };
+        let base_name = if schema == "public" {
+            table.to_owned()
+        } else {
+            format!("{schema}_{table}")
+        };
         let mut relay_schema = format!("walser_{base_name}");
         if relay_schema.len() > NAME_BYTES_MAX {
             relay_schema = format!("walser_{:08x}", murmur2(base_name.as_bytes()));

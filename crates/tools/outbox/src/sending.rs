@@ -26,7 +26,9 @@ pub(crate) struct BatchSender<'a> {
 
 /// Whether the broker has permanently rejected a request about one topic. Retrying that for ever would block all other topics.
 fn is_permanent_rejection(error: &ClientError) -> bool {
-    let ClientError::Broker { api, code, .. } = error else { return false };
+    let ClientError::Broker { api, code, .. } = error else {
+        return false;
+    };
     [ApiKey::Metadata.name(), ApiKey::Produce.name()].contains(api)
         && !code.is_retriable()
         && *code != ErrorCode::UnknownServerError
@@ -49,12 +51,19 @@ fn topic_error_text(error: &ClientError) -> String {
 }
 
 fn is_unknown_topic(error: &ClientError) -> bool {
-    matches!(error, ClientError::UnknownTopic { .. } | ClientError::UnknownPartition { .. })
+    matches!(
+        error,
+        ClientError::UnknownTopic { .. } | ClientError::UnknownPartition { .. }
+    )
 }
 
 impl<'a> BatchSender<'a> {
     pub(crate) fn new(cluster: &'a Cluster, topic_prefix: &'a str) -> BatchSender<'a> {
-        BatchSender { cluster, topic_prefix, missing_topics: HashSet::new() }
+        BatchSender {
+            cluster,
+            topic_prefix,
+            missing_topics: HashSet::new(),
+        }
     }
 
     /// Looks up or creates topics, by their `names` without the relay's topic prefix. Each result is the topic, or the reason why its outbox rows cannot be sent.
@@ -75,9 +84,12 @@ impl<'a> BatchSender<'a> {
         let is_missing = |reason: &String| {
             reason.ends_with(AUTO_RETRY_SUFFIX) && !reason.ends_with(WAITING_SUFFIX)
         };
-        let missing = topics.iter().filter(|(_, lookup)| lookup.as_ref().is_err_and(is_missing));
+        let missing = topics
+            .iter()
+            .filter(|(_, lookup)| lookup.as_ref().is_err_and(is_missing));
         let free_slots = MISSING_TOPICS_MAX - self.missing_topics.len();
-        self.missing_topics.extend(missing.take(free_slots).map(|(name, _)| (*name).to_owned()));
+        self.missing_topics
+            .extend(missing.take(free_slots).map(|(name, _)| (*name).to_owned()));
         Ok(topics)
     }
 
@@ -92,7 +104,11 @@ impl<'a> BatchSender<'a> {
                 self.cluster.topic(&name).await
             }
             0..=TOPIC_BYTES_MAX => self.cluster.topic_or_create(&name).await,
-            _ => return Ok(Err(format!("a topic's name has at most {TOPIC_BYTES_MAX} bytes"))),
+            _ => {
+                return Ok(Err(format!(
+                    "a topic's name has at most {TOPIC_BYTES_MAX} bytes"
+                )));
+            }
         };
         match result {
             Err(error) if is_unknown_topic(&error) || is_permanent_rejection(&error) => {
@@ -114,7 +130,10 @@ impl<'a> BatchSender<'a> {
         let records = encode_batch(batch, rows, Timestamp(env.clock.wall_ms()))?;
         let mut backoff = Backoff::new(env, PAUSES.0, PAUSES.1 / 4, BROKER_WAIT);
         let mut unknown_topic_deadline = None;
-        let AppendError { error, record_errors } = loop {
+        let AppendError {
+            error,
+            record_errors,
+        } = loop {
             let Err(failure) = self
                 .cluster
                 .produce_batch(&topic_partition, batch.topic_id, records.clone(), Acks::All)
@@ -152,7 +171,10 @@ impl<'a> BatchSender<'a> {
         } else if error.is_producer_state_lost() {
             SendOutcome::StaleProducer
         } else if is_record_error(&error) || violates_policy {
-            SendOutcome::RecordsRejected { reason, record_errors }
+            SendOutcome::RecordsRejected {
+                reason,
+                record_errors,
+            }
         } else {
             SendOutcome::AllRejected(topic_error_text(&error))
         };
@@ -167,7 +189,11 @@ impl<'a> BatchSender<'a> {
         batch: &PlannedBatch,
         topic_partition: &TopicPartition,
     ) -> Result<bool, ClientError> {
-        match self.cluster.last_sequence(topic_partition, ProducerId(batch.producer)).await {
+        match self
+            .cluster
+            .last_sequence(topic_partition, ProducerId(batch.producer))
+            .await
+        {
             Ok(last_stored) => Ok(last_stored
                 .is_some_and(|last_sequence| batch.is_covered_by_sequence(last_sequence))),
             Err(error) if error.is_retriable() => Err(error),
@@ -187,13 +213,26 @@ fn encode_batch(
         ProducerEpoch(batch.epoch),
         batch.sequence,
     );
-    for row in batch.rows.iter().filter_map(|row_number| find_row(rows, *row_number)) {
+    for row in batch
+        .rows
+        .iter()
+        .filter_map(|row_number| find_row(rows, *row_number))
+    {
         // Debezium's consumers read `id`, and Walser's other protocols `message-id`.
-        let header_values = [("id", &row.id), ("message-id", &row.id), ("type", &row.event_type)];
+        let header_values = [
+            ("id", &row.id),
+            ("message-id", &row.id),
+            ("type", &row.event_type),
+        ];
         let headers = header_values
             .iter()
             .filter_map(|(name, value)| Some((*name, Some(value.as_ref()?.as_bytes()))));
-        builder.push(now, row.key.as_deref(), row.payload.as_deref(), &Vec::from_iter(headers));
+        builder.push(
+            now,
+            row.key.as_deref(),
+            row.payload.as_deref(),
+            &Vec::from_iter(headers),
+        );
     }
     builder.build().map_err(|error| ClientError::BadBatch {
         topic: batch.topic.to_string(),
@@ -204,5 +243,8 @@ fn encode_batch(
 
 /// The row with this number among `rows`, which are in order.
 pub(crate) fn find_row(rows: &[QueuedRow], number: i64) -> Option<&QueuedRow> {
-    rows.get(rows.binary_search_by_key(&number, |row| row.row_number).ok()?)
+    rows.get(
+        rows.binary_search_by_key(&number, |row| row.row_number)
+            .ok()?,
+    )
 }

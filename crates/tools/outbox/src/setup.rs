@@ -50,16 +50,30 @@ pub struct InstalledOutbox {
 impl OutboxTable {
     /// Builds the SQL that installs an outbox: it creates the missing tables, and replaces the trigger that copies new rows to the relay's queue table.
     pub fn setup_sql(&self, setup: &Setup) -> Result<String, OutboxError> {
-        let Columns { id, topic, key, kind, payload } = &setup.columns;
+        let Columns {
+            id,
+            topic,
+            key,
+            kind,
+            payload,
+        } = &setup.columns;
         let kind = Some(kind).filter(|kind| !kind.is_empty());
         let names = Vec::from_iter(
-            [Some(id), Some(topic), Some(key), kind, Some(payload)].into_iter().flatten(),
+            [Some(id), Some(topic), Some(key), kind, Some(payload)]
+                .into_iter()
+                .flatten(),
         );
-        names.iter().try_for_each(|name| check_name(name, NAME_BYTES_MAX))?;
+        names
+            .iter()
+            .try_for_each(|name| check_name(name, NAME_BYTES_MAX))?;
 
         let of_new = |name: &str| format!("NEW.{}", quote_identifier(name));
-        let kind_definition =
-            kind.map(|kind| format!("\n        {} varchar(255) NOT NULL,", quote_identifier(kind)));
+        let kind_definition = kind.map(|kind| {
+            format!(
+                "\n        {} varchar(255) NOT NULL,",
+                quote_identifier(kind)
+            )
+        });
         let deletion = format!(
             include_str!("setup/deletion.sql"),
             outbox = self.outbox,
@@ -99,7 +113,11 @@ impl OutboxTable {
             keeps_rows = setup.keeps_rows,
             takes_existing = setup.publishes_existing,
             keeps_comment = KEEPS_ROWS_COMMENT,
-            comment = if setup.keeps_rows { KEEPS_ROWS_COMMENT } else { DELETES_ROWS_COMMENT },
+            comment = if setup.keeps_rows {
+                KEEPS_ROWS_COMMENT
+            } else {
+                DELETES_ROWS_COMMENT
+            },
         ))
     }
 }
@@ -118,7 +136,11 @@ impl Database {
 
     /// Inspects an outbox table that was just set up. Returns the name of its queue table, and warnings for the operator.
     async fn inspect_setup(&self, setup: &Setup) -> Result<InstalledOutbox, OutboxError> {
-        let OutboxTable { outbox, relay_schema, .. } = &self.table;
+        let OutboxTable {
+            outbox,
+            relay_schema,
+            ..
+        } = &self.table;
         let queue = self.find_relay_tables().await?.queue;
         let sql = format!(
             "SELECT EXISTS (SELECT FROM {outbox}), EXISTS (SELECT FROM pg_class WHERE relname = 'alembic_version'),

@@ -48,7 +48,11 @@ impl Database {
                     AND strpos(prosrc, 'NEW."' || replace(attname, '"', '""') || '"') = 0))
             AND NOT EXISTS (SELECT FROM tree JOIN pg_trigger ON tgrelid = relid WHERE tgname = 'walser' AND tgenabled <> 'A')
             AND NOT EXISTS (SELECT FROM pg_inherits JOIN pg_class ON oid = inhparent WHERE oid = to_regclass($1) AND relkind = 'r')"#;
-        Ok(self.client.query_one(sql, &[&self.table.outbox]).await?.try_get(0)?)
+        Ok(self
+            .client
+            .query_one(sql, &[&self.table.outbox])
+            .await?
+            .try_get(0)?)
     }
 
     /// Counts the rows of the queue.
@@ -61,7 +65,10 @@ impl Database {
     ///
     /// It also finds the age of the oldest waiting row, whether a relay holds the lock, and whether the trigger works.
     async fn count_rows(&self) -> Result<Status, OutboxError> {
-        let RelayTables { queue, state: state_table } = self.find_relay_tables().await?;
+        let RelayTables {
+            queue,
+            state: state_table,
+        } = self.find_relay_tables().await?;
         let sql = format!(
             "SELECT (SELECT count(*) FROM (SELECT FROM {queue} WHERE NOT is_held LIMIT {COUNTED_ROWS_MAX}) waiting)
                 + count(*) FILTER (WHERE waits),
@@ -94,8 +101,16 @@ impl Database {
     #[env::boxed]
     pub async fn list_rejected(&self, count: i64) -> Result<Vec<RejectedRow>, OutboxError> {
         let parse_row = |row: &tokio_postgres::Row| {
-            let texts = [row.try_get(1)?, row.try_get(2)?, row.try_get(3)?, row.try_get(4)?];
-            Ok(RejectedRow { number: row.try_get(0)?, texts })
+            let texts = [
+                row.try_get(1)?,
+                row.try_get(2)?,
+                row.try_get(3)?,
+                row.try_get(4)?,
+            ];
+            Ok(RejectedRow {
+                number: row.try_get(0)?,
+                texts,
+            })
         };
         self.transaction(async {
             let queue = self.find_relay_tables().await?.queue;
@@ -109,7 +124,10 @@ impl Database {
 
     /// Fences the active relay, so that it drops the rows that it has read, in which some keys still count as on hold. Returns the name of the queue table.
     async fn fence_relay(&self) -> Result<String, OutboxError> {
-        let RelayTables { queue, state: state_table } = self.find_relay_tables().await?;
+        let RelayTables {
+            queue,
+            state: state_table,
+        } = self.find_relay_tables().await?;
         self.client
             .batch_execute(&format!("UPDATE {state_table} SET version = version + 1"))
             .await?;

@@ -32,7 +32,10 @@ pub struct RegistryClientError {
 impl RegistryClientError {
     /// With one message.
     pub fn new(kind: RegistryFailureKind, message: impl Into<String>) -> RegistryClientError {
-        RegistryClientError { kind, messages: vec![message.into()] }
+        RegistryClientError {
+            kind,
+            messages: vec![message.into()],
+        }
     }
 
     pub(crate) fn failed(message: impl Into<String>) -> RegistryClientError {

@@ -22,7 +22,10 @@ pub async fn read_registry(
     skip: &[String],
 ) -> Result<(RegistryContents, i32), RegistryClientError> {
     let subjects: Vec<String> = source
-        .get(RegistryCall::Subjects { prefix: String::new(), shown: DeletedFilter::All })
+        .get(RegistryCall::Subjects {
+            prefix: String::new(),
+            shown: DeletedFilter::All,
+        })
         .await?;
     if let Some(unknown) = skip.iter().find(|subject| !subjects.contains(subject)) {
         return Err(RegistryClientError::usage(format!(
@@ -54,9 +57,15 @@ pub async fn read_registry(
                 ));
             }
 
-            let version =
-                Version { subject: subject.clone(), version: version_number, deleted, ..version };
-            contents.versions.insert((subject.clone(), version_number), version);
+            let version = Version {
+                subject: subject.clone(),
+                version: version_number,
+                deleted,
+                ..version
+            };
+            contents
+                .versions
+                .insert((subject.clone(), version_number), version);
         }
         if !skip.contains(&subject) {
             let config =
@@ -73,9 +82,13 @@ async fn read_config(
     subject: Option<&str>,
     unsupported: &mut Vec<(String, String)>,
 ) -> Result<Config, RegistryClientError> {
-    let call =
-        RegistryCall::Config { subject: subject.map(str::to_owned), default_to_global: false };
-    let Some(response) = source.find::<Value>(call).await? else { return Ok(Config::default()) };
+    let call = RegistryCall::Config {
+        subject: subject.map(str::to_owned),
+        default_to_global: false,
+    };
+    let Some(response) = source.find::<Value>(call).await? else {
+        return Ok(Config::default());
+    };
     // `whole` has the registry's original response.
     for (name, value) in response["whole"].as_object().into_iter().flatten() {
         let is_supported = ["compatibilityLevel", "compatibility", "normalize"].contains(&&**name);
@@ -103,7 +116,11 @@ pub async fn execute_plan(
             importing.insert(subject.to_owned());
             let subject = Some(subject.to_owned());
             target
-                .get::<Value>(RegistryCall::SetMode { subject, mode: Mode::Import, force: true })
+                .get::<Value>(RegistryCall::SetMode {
+                    subject,
+                    mode: Mode::Import,
+                    force: true,
+                })
                 .await?;
         }
         // A registry may forget the mode of a subject with its last live version.
@@ -124,7 +141,12 @@ async fn apply_step(
     target: &RegistryClient,
 ) -> Result<(), RegistryClientError> {
     let call = match step {
-        ImportStep::Register(Version { subject, version, definition, .. }) => {
+        ImportStep::Register(Version {
+            subject,
+            version,
+            definition,
+            ..
+        }) => {
             let submission = Submission {
                 schema: definition.schema.clone(),
                 schema_type: definition.schema_type.to_string(),
@@ -136,8 +158,11 @@ async fn apply_step(
                 guid: definition.guid.map(|guid| guid.to_string()),
             };
 
-            let call =
-                RegistryCall::Register { subject: subject.clone(), submission, normalize: false };
+            let call = RegistryCall::Register {
+                subject: subject.clone(),
+                submission,
+                normalize: false,
+            };
             let registered: Version = target.get(call).await?;
             return match (registered.version, registered.definition.id) {
                 actual if actual == (*version, definition.id) => Ok(()),
@@ -149,11 +174,16 @@ async fn apply_step(
         ImportStep::Delete(deleted) => {
             let subject = deleted.subject.clone();
             let which = VersionSelector::Number(deleted.version);
-            RegistryCall::DeleteVersion { subject, which, permanent: false }
+            RegistryCall::DeleteVersion {
+                subject,
+                which,
+                permanent: false,
+            }
         }
-        ImportStep::Configure(subject, config) => {
-            RegistryCall::SetConfig { subject: subject.map(str::to_owned), config: *config }
-        }
+        ImportStep::Configure(subject, config) => RegistryCall::SetConfig {
+            subject: subject.map(str::to_owned),
+            config: *config,
+        },
     };
     target.get::<Value>(call).await.map(drop)
 }
@@ -167,11 +197,17 @@ pub async fn restore_modes(
     for name in importing {
         let subject = Some(name.clone());
         let call = match plan.original_modes.get(name) {
-            Some(mode) => RegistryCall::SetMode { subject, mode: *mode, force: false },
+            Some(mode) => RegistryCall::SetMode {
+                subject,
+                mode: *mode,
+                force: false,
+            },
             None => RegistryCall::DeleteMode { subject },
         };
         target.find::<Value>(call).await.map_err(|mut error| {
-            error.messages.push(format!("{name} and others may still be in the mode IMPORT"));
+            error
+                .messages
+                .push(format!("{name} and others may still be in the mode IMPORT"));
             error
         })?;
     }

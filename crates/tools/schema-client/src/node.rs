@@ -26,7 +26,10 @@ pub(crate) struct BrokerTransport {
 
 impl BrokerTransport {
     pub(crate) fn new(connect: Connect) -> BrokerTransport {
-        BrokerTransport { connect, cluster: OnceCell::new() }
+        BrokerTransport {
+            connect,
+            cluster: OnceCell::new(),
+        }
     }
 
     /// Sends a schema registry call to any node. `None` if the broker has no registry: it is not Walser, or was built without one. The inner result is the registry's response or its error.

@@ -43,7 +43,10 @@ const MEDIA_TYPE: &str = "application/vnd.schemaregistry.v1+json";
 /// The name of the environment variable with the secret for a command line option, such as `WALSER_FROM_PASSWORD`. `suffix` is `PASSWORD` or `TOKEN`.
 #[must_use]
 pub fn secret_env_variable(option: &str, suffix: &str) -> String {
-    format!("WALSER_{}_{suffix}", option.trim_start_matches('-').to_uppercase())
+    format!(
+        "WALSER_{}_{suffix}",
+        option.trim_start_matches('-').to_uppercase()
+    )
 }
 
 pub(crate) struct RestTransport {
@@ -104,13 +107,18 @@ impl RestTransport {
         };
         match call {
             // Before version 8, Confluent's registry responds with the id alone.
-            RegistryCall::Register { subject, submission, normalize }
-                if response["schema"].is_null() =>
-            {
+            RegistryCall::Register {
+                subject,
+                submission,
+                normalize,
+            } if response["schema"].is_null() => {
                 let subject = subject.clone();
                 let normalize = *normalize;
-                let submission =
-                    registry::Submission { id: None, version: None, ..submission.clone() };
+                let submission = registry::Submission {
+                    id: None,
+                    version: None,
+                    ..submission.clone()
+                };
                 let call = RegistryCall::LookUp {
                     subject,
                     submission,
@@ -122,12 +130,16 @@ impl RestTransport {
             RegistryCall::Subjects { prefix, .. } => {
                 let subjects = self.collect_pages::<String>(&request, response).await?;
                 Ok(subjects.map(|names| {
-                    names.into_iter().filter(|name| name.starts_with(prefix)).collect()
+                    names
+                        .into_iter()
+                        .filter(|name| name.starts_with(prefix))
+                        .collect()
                 }))
             }
-            RegistryCall::Versions { .. } => {
-                Ok(self.collect_pages::<i32>(&request, response).await?.map(Value::from_iter))
-            }
+            RegistryCall::Versions { .. } => Ok(self
+                .collect_pages::<i32>(&request, response)
+                .await?
+                .map(Value::from_iter)),
             _ => Ok(Ok(routes::normalize_response(call, response))),
         }
     }
@@ -172,9 +184,11 @@ impl RestTransport {
         &self,
         request: &Request,
     ) -> Result<RegistryResponse<Value>, RegistryClientError> {
-        let url: Uri = format!("{}{}", self.base_url, request.target).parse().map_err(|error| {
-            RegistryClientError::usage(format!("the subject fits in no URL: {error}"))
-        })?;
+        let url: Uri = format!("{}{}", self.base_url, request.target)
+            .parse()
+            .map_err(|error| {
+                RegistryClientError::usage(format!("the subject fits in no URL: {error}"))
+            })?;
         let result = env::clock::timeout(REQUEST_TIMEOUT, self.send_http(request, &url)).await;
         let result =
             result.unwrap_or_else(|| Err(format!("{REQUEST_TIMEOUT:?} have passed").into()));
@@ -189,9 +203,9 @@ impl RestTransport {
 
         match status {
             StatusCode::NO_CONTENT => Ok(Ok(Value::Null)),
-            _ if status.is_success() => {
-                serde_json::from_slice(&body).map(Ok).map_err(|_| self.not_a_registry())
-            }
+            _ if status.is_success() => serde_json::from_slice(&body)
+                .map(Ok)
+                .map_err(|_| self.not_a_registry()),
             _ => Ok(Err(self.parse_error(status, &body))),
         }
     }
@@ -202,14 +216,24 @@ impl RestTransport {
         request: &Request,
         url: &Uri,
     ) -> Result<(StatusCode, Bytes), web::HttpError> {
-        let mut headers =
-            vec![("accept", "application/vnd.schemaregistry.v1+json, application/json")];
+        let mut headers = vec![(
+            "accept",
+            "application/vnd.schemaregistry.v1+json, application/json",
+        )];
         headers.extend(request.body.as_ref().map(|_| ("content-type", MEDIA_TYPE)));
         headers.extend(
-            self.authorization.as_ref().map(|secret| ("authorization", secret.expose_text())),
+            self.authorization
+                .as_ref()
+                .map(|secret| ("authorization", secret.expose_text())),
         );
 
-        let body = Bytes::from(request.body.as_ref().map(Value::to_string).unwrap_or_default());
+        let body = Bytes::from(
+            request
+                .body
+                .as_ref()
+                .map(Value::to_string)
+                .unwrap_or_default(),
+        );
         let mut idle = self.idle_connection.lock().await;
         loop {
             let is_reused = idle.is_some();
@@ -220,14 +244,18 @@ impl RestTransport {
                     .ok_or("the connection timed out")??,
             };
 
-            let response =
-                match connection.send(request.method.clone(), url, &headers, body.clone()).await {
-                    // The server may have closed an idle connection.
-                    Err(_) if is_reused => continue,
-                    response => response?,
-                };
-            let status_and_body =
-                (response.status(), web::read_body(response, RESPONSE_BYTES_MAX).await?);
+            let response = match connection
+                .send(request.method.clone(), url, &headers, body.clone())
+                .await
+            {
+                // The server may have closed an idle connection.
+                Err(_) if is_reused => continue,
+                response => response?,
+            };
+            let status_and_body = (
+                response.status(),
+                web::read_body(response, RESPONSE_BYTES_MAX).await?,
+            );
             *idle = Some(connection);
             return Ok(status_and_body);
         }
@@ -268,7 +296,9 @@ fn split_url(url: &str) -> Option<(String, Option<String>)> {
     let url = url.trim().trim_matches(['"', '\'']);
     let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
     // Keys of cloud services have slashes, which people do not escape.
-    let (user_info, rest) = rest.rsplit_once('@').map_or((None, rest), |(a, b)| (Some(a), b));
+    let (user_info, rest) = rest
+        .rsplit_once('@')
+        .map_or((None, rest), |(a, b)| (Some(a), b));
     let base = format!("{}://{}", scheme.to_lowercase(), rest.trim_end_matches('/'));
     if rest.contains([',', '?', '#']) {
         return None;
@@ -280,7 +310,11 @@ fn split_url(url: &str) -> Option<(String, Option<String>)> {
     }
     Some((
         base,
-        user_info.map(|user_info| percent_decode_str(user_info).decode_utf8_lossy().into_owned()),
+        user_info.map(|user_info| {
+            percent_decode_str(user_info)
+                .decode_utf8_lossy()
+                .into_owned()
+        }),
     ))
 }
 
@@ -290,8 +324,11 @@ fn authorization_header(
     access: &RegistryAccess,
     user_info: Option<String>,
 ) -> Result<Option<String>, RegistryClientError> {
-    let expose =
-        |secret: &Option<Secret>| secret.as_ref().map(|secret| secret.expose_text().to_owned());
+    let expose = |secret: &Option<Secret>| {
+        secret
+            .as_ref()
+            .map(|secret| secret.expose_text().to_owned())
+    };
     let user = access.user.as_deref().filter(|user| !user.is_empty());
     let credentials = match (user, user_info.as_deref()) {
         (None, None) => {

@@ -60,9 +60,9 @@ impl RegistryClient {
         option: &'static str,
         access: &RegistryAccess,
     ) -> Result<RegistryClient, RegistryClientError> {
-        Ok(RegistryClient::with_transport(Transport::Rest(Box::new(RestTransport::new(
-            env, option, access,
-        )?))))
+        Ok(RegistryClient::with_transport(Transport::Rest(Box::new(
+            RestTransport::new(env, option, access)?,
+        ))))
     }
 
     /// Sends the calls to the REST registry that `access` describes if the broker has no registry. An error in `access` is only reported then. `option` is the command line option that gave the URL.
@@ -74,7 +74,10 @@ impl RegistryClient {
         access: Result<RegistryAccess, RegistryClientError>,
     ) -> RegistryClient {
         let rest = access.and_then(|access| RestTransport::new(env, option, &access));
-        RegistryClient { fallback: Some(rest.map(Box::new)), ..self }
+        RegistryClient {
+            fallback: Some(rest.map(Box::new)),
+            ..self
+        }
     }
 
     fn with_transport(transport: Transport) -> RegistryClient {
@@ -162,7 +165,8 @@ impl RegistryClient {
             Transport::Rest(rest) => return rest.send(call).await,
             Transport::Nodes(nodes) => nodes.send(call).await,
         };
-        self.broker_lacks_registry.store(matches!(response, Ok(None)), Ordering::Relaxed);
+        self.broker_lacks_registry
+            .store(matches!(response, Ok(None)), Ordering::Relaxed);
         match (response?, &self.fallback) {
             (Some(response), _) => Ok(response),
             (None, Some(Ok(rest))) => rest.send(call).await,
@@ -182,12 +186,17 @@ impl RegistryClient {
         if self.is_walser() && self.fallback.is_none() {
             return self.find(RegistryCall::Bundle { mark }).await;
         }
-        let Some(definition) = self.find::<SchemaDefinition>(RegistryCall::Schema { mark }).await?
+        let Some(definition) = self
+            .find::<SchemaDefinition>(RegistryCall::Schema { mark })
+            .await?
         else {
             return Ok(None);
         };
         let imports = self.fetch_imports(&definition.references).await?;
-        Ok(Some(SchemaWithImports { definition, imports }))
+        Ok(Some(SchemaWithImports {
+            definition,
+            imports,
+        }))
     }
 
     /// Fetches all schemas that `references` lead to, each after those that it uses itself.
@@ -207,9 +216,15 @@ impl RegistryClient {
                 DeletedFilter::All
             };
             let subject = reference.subject.clone();
-            let version: Version =
-                self.get(RegistryCall::Version { subject, which, shown: visibility }).await?;
-            walk.add_schema(reference, &version.definition).map_err(RegistryClientError::failed)?;
+            let version: Version = self
+                .get(RegistryCall::Version {
+                    subject,
+                    which,
+                    shown: visibility,
+                })
+                .await?;
+            walk.add_schema(reference, &version.definition)
+                .map_err(RegistryClientError::failed)?;
         }
         Ok(walk.imports)
     }
@@ -222,7 +237,12 @@ impl RegistryClient {
     ) -> Result<Version, RegistryClientError> {
         let subject = subject.to_owned();
         let which = VersionSelector::Number(number);
-        self.get(RegistryCall::Version { subject, which, shown: DeletedFilter::All }).await
+        self.get(RegistryCall::Version {
+            subject,
+            which,
+            shown: DeletedFilter::All,
+        })
+        .await
     }
 
     /// Lists the version numbers of a subject, each with whether it is soft-deleted.
@@ -234,10 +254,17 @@ impl RegistryClient {
         // The second call overwrites the entries of the live versions.
         for (visibility, is_deleted) in [(DeletedFilter::All, true), (DeletedFilter::Live, false)] {
             let listed_numbers: Option<Vec<i32>> = self
-                .find(RegistryCall::Versions { subject: subject.to_owned(), shown: visibility })
+                .find(RegistryCall::Versions {
+                    subject: subject.to_owned(),
+                    shown: visibility,
+                })
                 .await?;
-            versions
-                .extend(listed_numbers.into_iter().flatten().map(|number| (number, is_deleted)));
+            versions.extend(
+                listed_numbers
+                    .into_iter()
+                    .flatten()
+                    .map(|number| (number, is_deleted)),
+            );
         }
         Ok(versions)
     }
@@ -247,8 +274,10 @@ impl RegistryClient {
         &self,
         subject: Option<&str>,
     ) -> Result<Config, RegistryClientError> {
-        let call =
-            RegistryCall::Config { subject: subject.map(str::to_owned), default_to_global: false };
+        let call = RegistryCall::Config {
+            subject: subject.map(str::to_owned),
+            default_to_global: false,
+        };
         Ok(self.find(call).await?.unwrap_or_default())
     }
 
@@ -257,8 +286,10 @@ impl RegistryClient {
         &self,
         subject: Option<&str>,
     ) -> Result<Option<Mode>, RegistryClientError> {
-        let call =
-            RegistryCall::Mode { subject: subject.map(str::to_owned), default_to_global: false };
+        let call = RegistryCall::Mode {
+            subject: subject.map(str::to_owned),
+            default_to_global: false,
+        };
         Ok(self.find::<ModeView>(call).await?.map(|view| view.mode))
     }
 }
@@ -284,8 +315,18 @@ enum WalkStep {
 
 impl ReferenceWalk {
     pub(crate) fn new(references: &[Reference]) -> ReferenceWalk {
-        let steps = references.iter().rev().cloned().map(WalkStep::Fetch).collect();
-        ReferenceWalk { steps, seen: BTreeSet::new(), bytes: 0, imports: Vec::new() }
+        let steps = references
+            .iter()
+            .rev()
+            .cloned()
+            .map(WalkStep::Fetch)
+            .collect();
+        ReferenceWalk {
+            steps,
+            seen: BTreeSet::new(),
+            bytes: 0,
+            imports: Vec::new(),
+        }
     }
 
     /// Returns the next schema reference that the caller has to fetch and pass to [`ReferenceWalk::add_schema`]. Meanwhile moves the schemas whose references are complete to `imports`. `None` at the end.
@@ -316,9 +357,18 @@ impl ReferenceWalk {
                 "a schema uses more than {IMPORTS_MAX} others, or more than {BUNDLE_BYTES_MAX} bytes of them"
             ));
         }
-        self.steps
-            .push(WalkStep::Emit(Import { name: reference.name, text: definition.schema.clone() }));
-        self.steps.extend(definition.references.iter().rev().cloned().map(WalkStep::Fetch));
+        self.steps.push(WalkStep::Emit(Import {
+            name: reference.name,
+            text: definition.schema.clone(),
+        }));
+        self.steps.extend(
+            definition
+                .references
+                .iter()
+                .rev()
+                .cloned()
+                .map(WalkStep::Fetch),
+        );
         Ok(())
     }
 }

@@ -77,7 +77,10 @@ impl LogFile {
             opened => opened?,
         };
         let inode = rustix::fs::fstat(file.fd().ok_or(ErrorKind::Unsupported)?)?.st_ino;
-        let id = FileId { inode, born_ns: file.created_ns() };
+        let id = FileId {
+            inode,
+            born_ns: file.created_ns(),
+        };
         let modified_ms = file.modified_ms()?;
         let is_current = generation == Generation::Current;
         Ok(Some(LogFile {
@@ -91,11 +94,16 @@ impl LogFile {
     }
 
     fn ends_with(&self, suffix: &str) -> bool {
-        self.path.as_os_str().as_encoded_bytes().ends_with(suffix.as_bytes())
+        self.path
+            .as_os_str()
+            .as_encoded_bytes()
+            .ends_with(suffix.as_bytes())
     }
 
     pub fn is_compressed(&self) -> bool {
-        COMPRESSED_SUFFIXES.iter().any(|suffix| self.ends_with(suffix))
+        COMPRESSED_SUFFIXES
+            .iter()
+            .any(|suffix| self.ends_with(suffix))
     }
 
     /// Reads `len` bytes of the file's uncompressed text from the position `start`. Returns fewer only at the end.
@@ -104,24 +112,33 @@ impl LogFile {
             return self.read_compressed(start, len);
         }
         let mut bytes = Vec::new();
-        FileReader { file: self.file.clone(), position: start }
-            .take(len)
-            .read_to_end(&mut bytes)?;
+        FileReader {
+            file: self.file.clone(),
+            position: start,
+        }
+        .take(len)
+        .read_to_end(&mut bytes)?;
         Ok(bytes)
     }
 
     /// Reads `len` bytes of a compressed file's text from the position `start`. Continues with the decoder of the last read, unless
     /// `start` is before the text that is still in memory.
     fn read_compressed(&mut self, start: u64, len: u64) -> io::Result<Vec<u8>> {
-        let mut state = match self.decompression.take().filter(|state| state.window_start <= start)
+        let mut state = match self
+            .decompression
+            .take()
+            .filter(|state| state.window_start <= start)
         {
             Some(state_of_last_read) => state_of_last_read,
-            None => {
-                Decompression { window_start: 0, window: Vec::new(), decoder: self.new_decoder()? }
-            }
+            None => Decompression {
+                window_start: 0,
+                window: Vec::new(),
+                decoder: self.new_decoder()?,
+            },
         };
-        let bytes_to_skip =
-            start.saturating_sub(LOOK_BACK_BYTES).saturating_sub(state.window_start);
+        let bytes_to_skip = start
+            .saturating_sub(LOOK_BACK_BYTES)
+            .saturating_sub(state.window_start);
         let skipped_in_window = bytes_to_skip.min(state.window.len() as u64);
         state.window.drain(..to_usize(skipped_in_window));
         state.window_start += skipped_in_window
@@ -132,21 +149,32 @@ impl LogFile {
 
         let missing_bytes =
             (start + len).saturating_sub(state.window_start + state.window.len() as u64);
-        (&mut state.decoder).take(missing_bytes).read_to_end(&mut state.window)?;
-        let bytes = state.window.get(to_usize(start - state.window_start)..).unwrap_or_default();
+        (&mut state.decoder)
+            .take(missing_bytes)
+            .read_to_end(&mut state.window)?;
+        let bytes = state
+            .window
+            .get(to_usize(start - state.window_start)..)
+            .unwrap_or_default();
         let bytes = bytes.get(..to_usize(len)).unwrap_or(bytes).to_vec();
         self.decompression = Some(state);
         Ok(bytes)
     }
 
     fn new_decoder(&self) -> io::Result<Box<dyn Read + Send>> {
-        let compressed = FileReader { file: self.file.clone(), position: 0 };
+        let compressed = FileReader {
+            file: self.file.clone(),
+            position: 0,
+        };
         if self.ends_with(".gz") {
             Ok(Box::new(flate2::read::MultiGzDecoder::new(compressed)))
         } else if self.ends_with(".zst") {
             Ok(Box::new(zstd::Decoder::new(compressed)?))
         } else {
-            Err(io::Error::new(ErrorKind::Unsupported, "only gzip and zstd can be unpacked"))
+            Err(io::Error::new(
+                ErrorKind::Unsupported,
+                "only gzip and zstd can be unpacked",
+            ))
         }
     }
 }

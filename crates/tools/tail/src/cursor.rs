@@ -38,11 +38,18 @@ pub(crate) struct FileCursor {
 
 impl FileCursor {
     pub fn at_start(file: &LogFile) -> FileCursor {
-        FileCursor { id: Some(file.id), modified_ms: file.modified_ms, ..FileCursor::default() }
+        FileCursor {
+            id: Some(file.id),
+            modified_ms: file.modified_ms,
+            ..FileCursor::default()
+        }
     }
 
     pub fn done(file: &LogFile) -> FileCursor {
-        FileCursor { is_done: true, ..FileCursor::at_start(file) }
+        FileCursor {
+            is_done: true,
+            ..FileCursor::at_start(file)
+        }
     }
 
     /// Whether `file` begins with the same first line as the file that this cursor has read.
@@ -59,11 +66,15 @@ impl FileCursor {
     pub fn move_to(&mut self, file: &mut LogFile, end: u64) -> io::Result<bool> {
         if self.bytes == 0 {
             let first_bytes = file.read(0, end.min(LOOK_BACK_BYTES))?;
-            let line =
-                first_bytes.split_inclusive(|byte| *byte == b'\n').next().unwrap_or_default();
+            let line = first_bytes
+                .split_inclusive(|byte| *byte == b'\n')
+                .next()
+                .unwrap_or_default();
             self.head = (line.len() as u64, crc32c(line));
         }
-        let Some(checksum) = checksum_before(file, end)? else { return Ok(false) };
+        let Some(checksum) = checksum_before(file, end)? else {
+            return Ok(false);
+        };
         self.bytes = end;
         self.last = checksum;
         Ok(true)
@@ -84,17 +95,24 @@ impl FileCursor {
             bytes = file.read(start, LINE_BYTES_MAX)?;
         }
         if start == 0 && (bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff")) {
-            return Err(io::Error::other("it is text in UTF-16; only UTF-8 can be followed"));
+            return Err(io::Error::other(
+                "it is text in UTF-16; only UTF-8 can be followed",
+            ));
         }
 
-        let complete_len =
-            bytes.iter().rposition(|byte| *byte == b'\n').map_or(leading_zeros, |index| index + 1);
+        let complete_len = bytes
+            .iter()
+            .rposition(|byte| *byte == b'\n')
+            .map_or(leading_zeros, |index| index + 1);
         let is_too_long = complete_len == 0 && bytes.len() as u64 == LINE_BYTES_MAX;
         if complete_len > 0 || !(is_too_long || is_finished) {
             bytes.truncate(complete_len);
         }
 
-        let mut advanced = FileCursor { skips: is_too_long, ..self.clone() };
+        let mut advanced = FileCursor {
+            skips: is_too_long,
+            ..self.clone()
+        };
         if bytes.is_empty()
             || !advanced.move_to(file, start + bytes.len() as u64)?
             // The file may have been truncated during the read.
@@ -112,11 +130,19 @@ impl FileCursor {
         *self = advanced;
         let text = bytes.get(leading_zeros..).unwrap_or_default();
         let byte_order_mark = b"\xef\xbb\xbf";
-        let text =
-            if start == 0 { text.strip_prefix(byte_order_mark).unwrap_or(text) } else { text };
-        let lines =
-            text.split(|byte| *byte == b'\n').map(|line| line.strip_suffix(b"\r").unwrap_or(line));
-        Ok(lines.skip(lines_to_skip).filter(|line| !line.is_empty()).map(<[u8]>::to_vec).collect())
+        let text = if start == 0 {
+            text.strip_prefix(byte_order_mark).unwrap_or(text)
+        } else {
+            text
+        };
+        let lines = text
+            .split(|byte| *byte == b'\n')
+            .map(|line| line.strip_suffix(b"\r").unwrap_or(line));
+        Ok(lines
+            .skip(lines_to_skip)
+            .filter(|line| !line.is_empty())
+            .map(<[u8]>::to_vec)
+            .collect())
     }
 }
 

@@ -12,16 +12,25 @@ pub(crate) fn open_log_files(disk: &dyn Disk, log_path: &Path) -> io::Result<Vec
     // The current file is opened first. A rotation in between then shows the same file twice instead of never.
     let current = LogFile::open(disk, log_path, Generation::Current)?;
     let mut files = Vec::new();
-    let target = log_path.canonicalize().ok().filter(|target| target != log_path);
+    let target = log_path
+        .canonicalize()
+        .ok()
+        .filter(|target| target != log_path);
     for log_path in target.iter().map(AsRef::as_ref).chain([log_path]) {
         let name = log_path.file_name().unwrap_or_default().to_string_lossy();
         let entries = match disk.read_dir(log_path.parent().unwrap_or(log_path)) {
             Err(error) if error.kind() == ErrorKind::NotFound => continue,
             entries => entries?,
         };
-        for entry in entries.iter().filter(|entry| !entry.is_dir && is_rotated(&name, &entry.name))
+        for entry in entries
+            .iter()
+            .filter(|entry| !entry.is_dir && is_rotated(&name, &entry.name))
         {
-            match LogFile::open(disk, &log_path.with_file_name(&entry.name), Generation::Rotated) {
+            match LogFile::open(
+                disk,
+                &log_path.with_file_name(&entry.name),
+                Generation::Rotated,
+            ) {
                 Err(error) if error.kind() == ErrorKind::PermissionDenied => {}
                 opened => files.extend(opened?),
             }
@@ -36,12 +45,16 @@ pub(crate) fn open_log_files(disk: &dyn Disk, log_path: &Path) -> io::Result<Vec
 
 /// Whether `name` is that of a rotated file of the log `log_name`, with a number or a date: `app.log.1`, `app.log-20260131.gz`, `app.2026-01-31.log`.
 fn is_rotated(log_name: &str, name: &str) -> bool {
-    let name =
-        COMPRESSED_SUFFIXES.iter().find_map(|suffix| name.strip_suffix(suffix)).unwrap_or(name);
+    let name = COMPRESSED_SUFFIXES
+        .iter()
+        .find_map(|suffix| name.strip_suffix(suffix))
+        .unwrap_or(name);
     let is_number_or_date = |text: &str| {
         text.starts_with(['.', '-', '_'])
             && text.contains(|symbol: char| symbol.is_ascii_digit())
-            && text.chars().all(|symbol| symbol.is_ascii_digit() || ".-_:TZ".contains(symbol))
+            && text
+                .chars()
+                .all(|symbol| symbol.is_ascii_digit() || ".-_:TZ".contains(symbol))
     };
     let infix_before_extension = || {
         let (stem, extension) = log_name.split_at(log_name.rfind('.')?);
@@ -49,7 +62,8 @@ fn is_rotated(log_name: &str, name: &str) -> bool {
         let infix = name.strip_prefix(stem)?.strip_suffix(extension)?;
         (infix.starts_with('.') || infix.len() > "-YYMMDD".len()).then_some(infix)
     };
-    name.strip_prefix(log_name).is_some_and(|suffix| suffix == ".old" || is_number_or_date(suffix))
+    name.strip_prefix(log_name)
+        .is_some_and(|suffix| suffix == ".old" || is_number_or_date(suffix))
         || infix_before_extension().is_some_and(is_number_or_date)
 }
 
@@ -59,14 +73,22 @@ mod tests {
 
     #[test]
     fn other_logs_are_not_taken_for_rotated_files() {
-        for name in
-            ["app.log.1", "app.log-20260131.gz", "app.1.log", "app-2026-01-31T12-00-00.000.log"]
-        {
+        for name in [
+            "app.log.1",
+            "app.log-20260131.gz",
+            "app.1.log",
+            "app-2026-01-31T12-00-00.000.log",
+        ] {
             assert!(is_rotated("app.log", name), "{name}");
         }
-        for name in
-            ["app.log", "app-2.log", "app-error.log", "app.log.json", "app.log2", "api.log.1"]
-        {
+        for name in [
+            "app.log",
+            "app-2.log",
+            "app-error.log",
+            "app.log.json",
+            "app.log2",
+            "api.log.1",
+        ] {
             assert!(!is_rotated("app.log", name), "{name}");
         }
     }

@@ -53,10 +53,14 @@ impl Tail {
     /// Starts to follow the text log at `path` from a `saved` position. Without one, reading starts with the current file, and the rotated files count as read.
     pub fn new(env: &Env, path: &Path, saved: Option<Position>) -> io::Result<Tail> {
         let is_first_run = saved.is_none();
-        let Position { done_before_ms, files: mut cursors } = saved.unwrap_or_default();
+        let Position {
+            done_before_ms,
+            files: mut cursors,
+        } = saved.unwrap_or_default();
         if is_first_run {
-            for mut file in
-                files::open_log_files(&*env.disk, path)?.into_iter().filter(|file| !file.is_current)
+            for mut file in files::open_log_files(&*env.disk, path)?
+                .into_iter()
+                .filter(|file| !file.is_current)
             {
                 let mut cursor = FileCursor::done(&file);
                 if !file.is_compressed() {
@@ -67,18 +71,33 @@ impl Tail {
             }
         }
 
-        let entries =
-            cursors.into_iter().map(|cursor| TrackedFile { cursor, file: None }).collect();
+        let entries = cursors
+            .into_iter()
+            .map(|cursor| TrackedFile { cursor, file: None })
+            .collect();
         let env = env.clone();
         let path = path.to_owned();
-        Ok(Tail { env, path, done_before_ms, entries, listed_ids: Vec::new() })
+        Ok(Tail {
+            env,
+            path,
+            done_before_ms,
+            entries,
+            listed_ids: Vec::new(),
+        })
     }
 
     /// How far the log has been read.
     #[must_use]
     pub fn position(&self) -> Position {
-        let files = self.entries.iter().map(|entry| entry.cursor.clone()).collect();
-        Position { done_before_ms: self.done_before_ms, files }
+        let files = self
+            .entries
+            .iter()
+            .map(|entry| entry.cursor.clone())
+            .collect();
+        Position {
+            done_before_ms: self.done_before_ms,
+            files,
+        }
     }
 
     /// Lists the log's current and rotated files, and gives each new one a read cursor: a new cursor, or that of the file it was copied from. Returns false if a file was truncated meanwhile, so that the caller has to scan again.
@@ -86,8 +105,15 @@ impl Tail {
         self.detach_truncated()?;
         let listed_files = files::open_log_files(&*self.env.disk, &self.path)?;
         self.listed_ids = listed_files.iter().map(|file| file.id).collect();
-        let current_id = listed_files.last().filter(|file| file.is_current).map(|file| file.id);
-        for file in self.entries.iter_mut().filter_map(|entry| entry.file.as_mut()) {
+        let current_id = listed_files
+            .last()
+            .filter(|file| file.is_current)
+            .map(|file| file.id);
+        for file in self
+            .entries
+            .iter_mut()
+            .filter_map(|entry| entry.file.as_mut())
+        {
             file.is_current = Some(file.id) == current_id;
         }
 
@@ -134,12 +160,22 @@ impl Tail {
 
         self.close_finished_files()?;
         for index in 0..self.entries.len() {
-            let Some(file) = &self.entries[index].file else { continue };
+            let Some(file) = &self.entries[index].file else {
+                continue;
+            };
             let has_writer_moved_on = self.has_writer_moved_on(index)?;
             let is_finished =
                 file.is_compressed() || (has_writer_moved_on && self.is_quiet(file, QUIET_MS)?);
-            let state = if is_finished { WriteState::Finished } else { WriteState::Growing };
-            let TrackedFile { cursor, file: Some(file) } = &mut self.entries[index] else {
+            let state = if is_finished {
+                WriteState::Finished
+            } else {
+                WriteState::Growing
+            };
+            let TrackedFile {
+                cursor,
+                file: Some(file),
+            } = &mut self.entries[index]
+            else {
                 continue;
             };
             let position_before = cursor.bytes;
@@ -183,8 +219,13 @@ impl Tail {
 
     /// Attaches `file` to the read cursor that has its id. Hands the file back if there is no such cursor, or if the content has changed.
     fn attach_to_cursor(&mut self, mut file: LogFile) -> io::Result<Option<LogFile>> {
-        let entry = self.entries.iter_mut().find(|entry| entry.cursor.id == Some(file.id));
-        let Some(entry) = entry else { return Ok(Some(file)) };
+        let entry = self
+            .entries
+            .iter_mut()
+            .find(|entry| entry.cursor.id == Some(file.id));
+        let Some(entry) = entry else {
+            return Ok(Some(file));
+        };
         if entry.file.is_some() || (file.is_compressed() && entry.cursor.is_done) {
             return Ok(None);
         }
@@ -204,7 +245,14 @@ impl Tail {
         }
 
         let first_bytes = file.read(0, COMPARED_BYTES)?;
-        for (index, TrackedFile { cursor, file: original }) in self.entries.iter_mut().enumerate() {
+        for (
+            index,
+            TrackedFile {
+                cursor,
+                file: original,
+            },
+        ) in self.entries.iter_mut().enumerate()
+        {
             let is_listed = cursor.id.is_some_and(|id| self.listed_ids.contains(&id));
             match original {
                 Some(original)
@@ -245,7 +293,11 @@ impl Tail {
     fn add_entry(&mut self, cursor: FileCursor, file: Option<LogFile>) {
         let is_current =
             |entry: &TrackedFile| entry.file.as_ref().is_some_and(|file| file.is_current);
-        let index = self.entries.iter().position(is_current).unwrap_or(self.entries.len());
+        let index = self
+            .entries
+            .iter()
+            .position(is_current)
+            .unwrap_or(self.entries.len());
         self.entries.insert(index, TrackedFile { cursor, file });
     }
 
@@ -276,8 +328,15 @@ impl Tail {
             }
         }
 
-        let done_count = self.entries.iter().take_while(|entry| entry.cursor.is_done).count();
-        for old_entry in self.entries.drain(..done_count.saturating_sub(DONE_FILES_MAX)) {
+        let done_count = self
+            .entries
+            .iter()
+            .take_while(|entry| entry.cursor.is_done)
+            .count();
+        for old_entry in self
+            .entries
+            .drain(..done_count.saturating_sub(DONE_FILES_MAX))
+        {
             self.done_before_ms = self.done_before_ms.max(old_entry.cursor.modified_ms + 1);
         }
         Ok(())
@@ -285,8 +344,11 @@ impl Tail {
 
     /// Whether the log's writer has moved on from the file at `index`: a later file has content.
     fn has_writer_moved_on(&self, index: usize) -> io::Result<bool> {
-        for later_file in
-            self.entries.iter().skip(index + 1).filter_map(|entry| entry.file.as_ref())
+        for later_file in self
+            .entries
+            .iter()
+            .skip(index + 1)
+            .filter_map(|entry| entry.file.as_ref())
         {
             if !later_file.file.is_empty()? {
                 return Ok(true);

@@ -244,8 +244,10 @@ fn parse_quota_limit(text: &str) -> Result<QuotaLimit, String> {
         return Ok(QuotaLimit(None));
     }
 
-    let amount =
-        ["/s", "/sec", "%"].iter().find_map(|suffix| text.strip_suffix(suffix)).unwrap_or(text);
+    let amount = ["/s", "/sec", "%"]
+        .iter()
+        .find_map(|suffix| text.strip_suffix(suffix))
+        .unwrap_or(text);
     let (number, unit) = amount.split_at(amount.find(char::is_alphabetic).unwrap_or(amount.len()));
     let unit_bytes = if unit.is_empty() {
         Some(1)
@@ -285,9 +287,15 @@ fn parse_resource(text: &str) -> Result<(ResourceKind, String), &'static str> {
         return Ok((ResourceKind::Topic, format!("{SCHEMA_ACL_PREFIX}{subject}")));
     }
 
-    let reserved_prefixes =
-        [broker::access::AMQP_ACL_PREFIX, MQTT_ACL_PREFIX, NATS_ACL_PREFIX, "@"];
-    let is_prefixed_topic = reserved_prefixes.iter().any(|prefix| text.starts_with(prefix));
+    let reserved_prefixes = [
+        broker::access::AMQP_ACL_PREFIX,
+        MQTT_ACL_PREFIX,
+        NATS_ACL_PREFIX,
+        "@",
+    ];
+    let is_prefixed_topic = reserved_prefixes
+        .iter()
+        .any(|prefix| text.starts_with(prefix));
     let (kind, name) = match text.split_once(':') {
         Some(parts) if !is_prefixed_topic => parts,
         _ => ("topic", text),
@@ -310,7 +318,11 @@ mod tests {
             ("50 %", 50.0),
             ("0.5", 0.5),
         ] {
-            assert_eq!(super::parse_quota_limit(text).unwrap().0, Some(rate), "{text}");
+            assert_eq!(
+                super::parse_quota_limit(text).unwrap().0,
+                Some(rate),
+                "{text}"
+            );
         }
         for text in ["10M", "10Mbps", "1,5MB", "0", "-1", "10MB/min", "inf", ""] {
             assert!(super::parse_quota_limit(text).is_err(), "{text}");

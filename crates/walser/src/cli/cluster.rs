@@ -55,7 +55,10 @@ pub(crate) struct ClusterStatusArgs {
 pub(crate) struct CheckArgs {
     /// Check instead whether every partition stays writable if this node stops. The default is the node that answers the command.
     #[arg(long, value_name = "NODE")]
-    #[expect(clippy::option_option, reason = "clap's way to make the value of an option optional")]
+    #[expect(
+        clippy::option_option,
+        reason = "clap's way to make the value of an option optional"
+    )]
     pub(crate) can_stop: Option<Option<i32>>,
     /// Use with --can-stop in a pre-stop hook. Ignores problems that waiting cannot fix, such as a partition with one replica.
     /// Succeeds if the node is not a cluster member. Also succeeds when the whole cluster is stopping: for 15 seconds, no broker
@@ -67,7 +70,12 @@ pub(crate) struct CheckArgs {
     #[arg(long, conflicts_with = "can_stop")]
     pub(crate) in_sync: bool,
     /// Repeat the check for up to this many seconds, until it succeeds.
-    #[arg(long, value_name = "SECONDS", default_value_t = 0, hide_default_value = true)]
+    #[arg(
+        long,
+        value_name = "SECONDS",
+        default_value_t = 0,
+        hide_default_value = true
+    )]
     pub(crate) wait: u64,
     #[command(flatten)]
     pub(crate) connection: ConnectionArgs,

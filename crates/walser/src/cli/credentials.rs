@@ -17,6 +17,11 @@ pub(crate) struct Credentials {
     #[arg(long, value_name = "FILE", env = "WALSER_CERT", hide_env_values = true)]
     pub(crate) cert: Option<PathBuf>,
     /// A Kafka client's properties file with TLS and authentication settings. The property names of both Java and librdkafka work.
-    #[arg(long, value_name = "FILE", env = "WALSER_COMMAND_CONFIG", hide_env_values = true)]
+    #[arg(
+        long,
+        value_name = "FILE",
+        env = "WALSER_COMMAND_CONFIG",
+        hide_env_values = true
+    )]
     pub(crate) command_config: Option<PathBuf>,
 }

@@ -26,9 +26,13 @@ const PLACEHOLDERS: &[(&str, WriteField)] = &[
     ("t", |record, out| out.write_all(record.topic.as_bytes())),
     ("p", |record, out| write!(out, "{}", record.partition)),
     ("o", |record, out| write!(out, "{}", record.offset.0)),
-    ("k{hex}", |record, out| write_hex(record.key.as_deref(), out)),
+    ("k{hex}", |record, out| {
+        write_hex(record.key.as_deref(), out)
+    }),
     ("k", |record, out| write_raw(record.key.as_deref(), out)),
-    ("v{hex}", |record, out| write_hex(record.value.as_deref(), out)),
+    ("v{hex}", |record, out| {
+        write_hex(record.value.as_deref(), out)
+    }),
     ("v", |record, out| write_raw(record.value.as_deref(), out)),
     ("s", |record, out| write_raw(record.value.as_deref(), out)),
     ("K", |record, out| write_size(record.key.as_deref(), out)),
@@ -108,10 +112,14 @@ fn write_size(bytes: Option<&[u8]>, out: &mut dyn Write) -> io::Result<()> {
 }
 
 fn write_headers(record: &ConsumedRecord, out: &mut dyn Write) -> io::Result<()> {
-    record.headers.iter().enumerate().try_for_each(|(index, header)| {
-        write!(out, "{}{}=", if index == 0 { "" } else { "," }, header.name)?;
-        write_raw(header.value.as_deref(), out)
-    })
+    record
+        .headers
+        .iter()
+        .enumerate()
+        .try_for_each(|(index, header)| {
+            write!(out, "{}{}=", if index == 0 { "" } else { "," }, header.name)?;
+            write_raw(header.value.as_deref(), out)
+        })
 }
 
 fn write_time(record: &ConsumedRecord, out: &mut dyn Write) -> io::Result<()> {

@@ -86,7 +86,11 @@ pub(crate) struct SelectionArgs {
 
 /// Parses a rate in bytes per second. `none` becomes `u64::MAX`, which removes the limit.
 fn parse_rate(text: &str) -> Result<u64, String> {
-    if text.trim().eq_ignore_ascii_case("none") { Ok(u64::MAX) } else { parse_large_size(text) }
+    if text.trim().eq_ignore_ascii_case("none") {
+        Ok(u64::MAX)
+    } else {
+        parse_large_size(text)
+    }
 }
 
 #[derive(Args, Debug)]

@@ -97,7 +97,9 @@ pub(crate) fn parse_positive_duration(text: &str) -> Result<Duration, String> {
 }
 
 fn parse_record_size(text: &str) -> Result<usize, String> {
-    let bytes = units::parse_bytes(text).transpose()?.or_else(|| text.trim().parse().ok());
+    let bytes = units::parse_bytes(text)
+        .transpose()?
+        .or_else(|| text.trim().parse().ok());
     let bytes = bytes
         .and_then(|bytes| usize::try_from(bytes).ok())
         .filter(|bytes| *bytes <= RECORD_BYTES_MAX);
@@ -106,7 +108,11 @@ fn parse_record_size(text: &str) -> Result<usize, String> {
 
 #[cfg(any(feature = "export", feature = "mirror"))]
 pub(super) fn parse_large_size(text: &str) -> Result<u64, String> {
-    let bytes = crate::units::parse_bytes(text).transpose()?.or_else(|| text.trim().parse().ok());
-    let bytes = bytes.and_then(|bytes| u64::try_from(bytes).ok()).filter(|bytes| *bytes >= 1024);
+    let bytes = crate::units::parse_bytes(text)
+        .transpose()?
+        .or_else(|| text.trim().parse().ok());
+    let bytes = bytes
+        .and_then(|bytes| u64::try_from(bytes).ok())
+        .filter(|bytes| *bytes >= 1024);
     bytes.ok_or_else(|| "give a size of at least 1KiB, such as 64MiB".to_owned())
 }

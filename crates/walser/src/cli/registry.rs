@@ -9,17 +9,37 @@ use registry::{SchemaRegistryError, VersionSelector};
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct RegistryArgs {
     /// A schema registry with Confluent's API, to use instead of the broker's own.
-    #[arg(long, value_name = "URL", env = "WALSER_REGISTRY", hide_env_values = true)]
+    #[arg(
+        long,
+        value_name = "URL",
+        env = "WALSER_REGISTRY",
+        hide_env_values = true
+    )]
     pub(crate) registry: Option<String>,
     /// Authenticate to --registry as this user, with the password in WALSER_REGISTRY_PASSWORD. Without a user,
     /// WALSER_REGISTRY_TOKEN can hold a bearer token.
-    #[arg(long, value_name = "NAME", env = "WALSER_REGISTRY_USER", hide_env_values = true)]
+    #[arg(
+        long,
+        value_name = "NAME",
+        env = "WALSER_REGISTRY_USER",
+        hide_env_values = true
+    )]
     pub(crate) registry_user: Option<String>,
     /// The CA certificate for the --registry server, if the operating system does not trust that CA.
-    #[arg(long, value_name = "FILE", env = "WALSER_REGISTRY_CA", hide_env_values = true)]
+    #[arg(
+        long,
+        value_name = "FILE",
+        env = "WALSER_REGISTRY_CA",
+        hide_env_values = true
+    )]
     pub(crate) registry_ca: Option<PathBuf>,
     /// Authenticate to the --registry server with the client key and certificate in this PEM file.
-    #[arg(long, value_name = "FILE", env = "WALSER_REGISTRY_CERT", hide_env_values = true)]
+    #[arg(
+        long,
+        value_name = "FILE",
+        env = "WALSER_REGISTRY_CERT",
+        hide_env_values = true
+    )]
     pub(crate) registry_cert: Option<PathBuf>,
 }
 
@@ -67,10 +87,20 @@ pub(crate) struct SubjectVersion {
 pub(super) fn parse_subject_version(text: &str) -> Result<SubjectVersion, SchemaRegistryError> {
     let is_version =
         |suffix: &str| suffix.parse::<i64>().is_ok() || suffix.eq_ignore_ascii_case("latest");
-    Ok(match text.trim().rsplit_once(':').filter(|(_, suffix)| is_version(suffix)) {
-        Some((subject, suffix)) => {
-            SubjectVersion { subject: subject.to_owned(), version: Some(suffix.parse()?) }
-        }
-        None => SubjectVersion { subject: text.trim().to_owned(), version: None },
-    })
+    Ok(
+        match text
+            .trim()
+            .rsplit_once(':')
+            .filter(|(_, suffix)| is_version(suffix))
+        {
+            Some((subject, suffix)) => SubjectVersion {
+                subject: subject.to_owned(),
+                version: Some(suffix.parse()?),
+            },
+            None => SubjectVersion {
+                subject: text.trim().to_owned(),
+                version: None,
+            },
+        },
+    )
 }

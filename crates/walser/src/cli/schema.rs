@@ -233,22 +233,38 @@ fn parse_nonempty_subject(text: &str) -> Result<SubjectVersion, String> {
 /// Parses the id or the GUID of a schema.
 fn parse_schema_id(text: &str) -> Result<SchemaId, &'static str> {
     let guid = || text.trim().parse().ok().map(SchemaId::Guid);
-    text.trim().parse().ok().map(SchemaId::Id).or_else(guid).ok_or("write a number or a GUID")
+    text.trim()
+        .parse()
+        .ok()
+        .map(SchemaId::Id)
+        .or_else(guid)
+        .ok_or("write a number or a GUID")
 }
 
 fn parse_schema_type(text: &str) -> Result<Format, &'static str> {
     match text.trim().to_lowercase().as_str() {
         "proto" => Ok(Format::Protobuf),
         "json-schema" | "jsonschema" => Ok(Format::Json),
-        name => name.parse().map_err(|_| "the types are avro, protobuf and json"),
+        name => name
+            .parse()
+            .map_err(|_| "the types are avro, protobuf and json"),
     }
 }
 
 /// Parses a schema reference, `NAME=SUBJECT[:VERSION]`. The version -1 in the result stands for the latest one.
 fn parse_reference(text: &str) -> Result<Reference, String> {
-    let (name, subject_text) =
-        text.rsplit_once('=').ok_or("write NAME=SUBJECT or NAME=SUBJECT:VERSION")?;
+    let (name, subject_text) = text
+        .rsplit_once('=')
+        .ok_or("write NAME=SUBJECT or NAME=SUBJECT:VERSION")?;
     let SubjectVersion { subject, version } = parse_nonempty_subject(subject_text)?;
-    let version = if let Some(VersionSelector::Number(number)) = version { number } else { -1 };
-    Ok(Reference { name: name.trim().to_owned(), subject, version })
+    let version = if let Some(VersionSelector::Number(number)) = version {
+        number
+    } else {
+        -1
+    };
+    Ok(Reference {
+        name: name.trim().to_owned(),
+        subject,
+        version,
+    })
 }

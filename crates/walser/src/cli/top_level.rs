@@ -19,7 +19,13 @@ use crate::verbs::protocols::ProtocolVerb;
 pub(crate) struct Cli {
     /// What to log to standard error: error, warn, info, debug, trace, or a filter such as
     /// "info,log=debug".
-    #[arg(long, global = true, env = "WALSER_LOG", value_name = "FILTER", hide_env_values = true)]
+    #[arg(
+        long,
+        global = true,
+        env = "WALSER_LOG",
+        value_name = "FILTER",
+        hide_env_values = true
+    )]
     pub(crate) log_level: Option<String>,
 
     #[command(subcommand)]

@@ -163,7 +163,12 @@ pub(crate) struct TrimArgs {
     /// Name of the topic.
     pub(crate) name: String,
     /// The first record to keep: an offset, a time (2026-01-31T12:00:00Z) or an age (15m, 7d).
-    #[arg(long, alias = "to", value_name = "PLACE", required_unless_present = "all")]
+    #[arg(
+        long,
+        alias = "to",
+        value_name = "PLACE",
+        required_unless_present = "all"
+    )]
     pub(crate) before: Option<Position>,
     /// Delete all records.
     #[arg(long, conflicts_with = "before")]

@@ -23,7 +23,10 @@ pub(crate) enum OutputFormat {
 
 /// Parses the name of a compression codec, ignoring case.
 pub(crate) fn parse_codec(text: &str) -> Result<Codec, String> {
-    text.trim().to_lowercase().parse().map_err(|error: records::CodecError| error.to_string())
+    text.trim()
+        .to_lowercase()
+        .parse()
+        .map_err(|error: records::CodecError| error.to_string())
 }
 
 /// Replaces the escapes `\t`, `\r`, `\0`, `\\` and the one for a line feed in a command-line argument, such as a key separator. Fails for any other escape.
@@ -86,10 +89,16 @@ impl FromStr for ConfigAssignment {
                 let key = key.trim().to_owned();
                 let value = value.trim().to_owned();
                 Ok(match convert_to_setting_unit(&key, &value)? {
-                    Some(converted) => {
-                        ConfigAssignment { key, value: converted, original_value: Some(value) }
-                    }
-                    None => ConfigAssignment { key, value, original_value: None },
+                    Some(converted) => ConfigAssignment {
+                        key,
+                        value: converted,
+                        original_value: Some(value),
+                    },
+                    None => ConfigAssignment {
+                        key,
+                        value,
+                        original_value: None,
+                    },
                 })
             }
             _ => Err("a setting is given as KEY=VALUE".to_owned()),
@@ -138,15 +147,20 @@ impl FromStr for Position {
 
         if let Some(Ok(unix_time)) = text.strip_prefix('@').map(str::parse) {
             let time = forms::time::from_seconds_or_ms(unix_time).map(Timestamp::from_millisecond);
-            return time.and_then(Result::ok).map(Position::Time).ok_or_else(|| {
-                format!("{unix_time} is not a recent time in seconds or milliseconds since 1970")
-            });
+            return time
+                .and_then(Result::ok)
+                .map(Position::Time)
+                .ok_or_else(|| {
+                    format!(
+                        "{unix_time} is not a recent time in seconds or milliseconds since 1970"
+                    )
+                });
         }
 
         match text.parse::<i64>() {
             Ok(_) if text.starts_with('+') => {
                 return Err(
-                    "only 'group seek' takes a distance; write an offset without +".to_owned()
+                    "only 'group seek' takes a distance; write an offset without +".to_owned(),
                 );
             }
             Ok(offset @ 0..) => return Ok(Position::Offset(offset)),
@@ -231,14 +245,22 @@ impl FromStr for SeekTarget {
 
 /// Parses a record header: `NAME=VALUE` as in kcat, or `NAME:VALUE` as in rpk.
 pub(crate) fn parse_header(text: &str) -> Result<RecordHeader, String> {
-    let (name, value) = text.split_once(['=', ':']).ok_or("a header is given as NAME=VALUE")?;
-    Ok(RecordHeader { name: name.to_owned(), value: Some(value.to_owned().into()) })
+    let (name, value) = text
+        .split_once(['=', ':'])
+        .ok_or("a header is given as NAME=VALUE")?;
+    Ok(RecordHeader {
+        name: name.to_owned(),
+        value: Some(value.to_owned().into()),
+    })
 }
 
 /// Parses a header like [`parse_header`], and returns its name and value as text.
 pub(crate) fn parse_text_header(text: &str) -> Result<(String, String), String> {
     let RecordHeader { name, value } = parse_header(text)?;
-    Ok((name, String::from_utf8_lossy(&value.unwrap_or_default()).into_owned()))
+    Ok((
+        name,
+        String::from_utf8_lossy(&value.unwrap_or_default()).into_owned(),
+    ))
 }
 
 /// Parses an isolation level by Kafka's name.
@@ -264,7 +286,10 @@ impl FromStr for TopicSelector {
     fn from_str(text: &str) -> Result<Self, String> {
         // A topic's name has no colon.
         match text.split_once(':') {
-            None => Ok(TopicSelector { topic: text.to_owned(), partition: None }),
+            None => Ok(TopicSelector {
+                topic: text.to_owned(),
+                partition: None,
+            }),
             Some((topic, partition)) => match partition.parse::<u16>() {
                 Ok(partition_index) => Ok(TopicSelector {
                     topic: topic.to_owned(),
@@ -279,5 +304,9 @@ impl FromStr for TopicSelector {
 /// Parses a user name, with or without the prefix `User:` of Kafka's tools.
 pub(super) fn parse_user_name(text: &str) -> Result<String, &'static str> {
     let name = text.trim().strip_prefix("User:").unwrap_or(text.trim());
-    if name.is_empty() { Err("a user needs a name") } else { Ok(name.to_owned()) }
+    if name.is_empty() {
+        Err("a user needs a name")
+    } else {
+        Ok(name.to_owned())
+    }
 }

@@ -48,7 +48,9 @@ impl std::error::Error for StartError {}
 
 pub(super) fn listen_error(listener: &Listener, error: &io::Error) -> StartError {
     match error.kind() {
-        io::ErrorKind::AddrInUse => StartError::AddressTaken { address: listener.host_and_port() },
+        io::ErrorKind::AddrInUse => StartError::AddressTaken {
+            address: listener.host_and_port(),
+        },
         _ => StartError::Settings(format!("cannot listen on {listener}: {error}")),
     }
 }
@@ -58,9 +60,10 @@ pub(super) fn convert_start_error(path: PathBuf, error: broker::StartError) -> S
     match error {
         broker::StartError::LogDir(error) => convert_log_dir_error(path, error),
         broker::StartError::Quorum(QuorumError::Halted { reason }) => StartError::Halted(reason),
-        broker::StartError::Quorum(error) => {
-            StartError::DataDir { path, reason: error.to_string() }
-        }
+        broker::StartError::Quorum(error) => StartError::DataDir {
+            path,
+            reason: error.to_string(),
+        },
         broker::StartError::SameLogDir { first, second } => StartError::DataDir {
             path: second,
             reason: format!(
@@ -78,9 +81,10 @@ pub(super) fn convert_start_error(path: PathBuf, error: broker::StartError) -> S
                 other.display()
             ),
         },
-        error @ broker::StartError::NoLogDir { .. } => {
-            StartError::DataDir { path, reason: error.to_string() }
-        }
+        error @ broker::StartError::NoLogDir { .. } => StartError::DataDir {
+            path,
+            reason: error.to_string(),
+        },
         broker::StartError::Security(error) => StartError::Settings(error.to_string()),
         error @ broker::StartError::Bucket(_) => StartError::Settings(error.to_string()),
         broker::StartError::Thread(error) => StartError::System(error.to_string()),
@@ -116,19 +120,29 @@ fn convert_log_dir_error(directory: PathBuf, error: LogDirError) -> StartError {
                 "cannot be written ({source}); give this user write access, or name another directory"
             ),
         ),
-        LogDirError::WrongCluster { path, found, expected } => {
-            (path, format!("belongs to cluster {found}, not to {expected}"))
-        }
-        LogDirError::WrongNode { path, found, expected } => (
+        LogDirError::WrongCluster {
+            path,
+            found,
+            expected,
+        } => (
+            path,
+            format!("belongs to cluster {found}, not to {expected}"),
+        ),
+        LogDirError::WrongNode {
+            path,
+            found,
+            expected,
+        } => (
             path,
             format!(
                 "belongs to node {found}, this is node {expected}; set node.id={found}, or name \
                  another directory with --data-dir"
             ),
         ),
-        LogDirError::Damaged { path, what } => {
-            (path, format!("is damaged: {what}; nothing was changed, restore it from a copy"))
-        }
+        LogDirError::Damaged { path, what } => (
+            path,
+            format!("is damaged: {what}; nothing was changed, restore it from a copy"),
+        ),
         LogDirError::Log(error) => (directory, error.to_string()),
     };
     StartError::DataDir { path, reason }

@@ -39,7 +39,9 @@ pub(super) fn missing_driver_error(broker: &Broker) -> Option<String> {
         return None;
     }
 
-    let feature = drivers_not_built().find(|driver| (driver.is_used)(broker))?.feature;
+    let feature = drivers_not_built()
+        .find(|driver| (driver.is_used)(broker))?
+        .feature;
     Some(format!(
         "the cluster uses {feature}, which this build lacks; build it with the Cargo feature {feature}"
     ))

@@ -41,13 +41,24 @@ impl KafkaListeners {
 
             addresses.push(socket.local_address().map_err(to_start_error)?);
             // Marks the socket if the settings put a load balancer in front of it.
-            sockets.push(listeners::proxy::apply_proxy_settings(socket, &config.security));
+            sockets.push(listeners::proxy::apply_proxy_settings(
+                socket,
+                &config.security,
+            ));
         }
 
-        let names: Vec<String> =
-            config.listeners.iter().map(|listener| listener.name.clone()).collect();
+        let names: Vec<String> = config
+            .listeners
+            .iter()
+            .map(|listener| listener.name.clone())
+            .collect();
         let inter_broker_index = names.iter().position(|name| *name == config.node_listener);
-        Ok(KafkaListeners { names, sockets, addresses, inter_broker_index })
+        Ok(KafkaListeners {
+            names,
+            sockets,
+            addresses,
+            inter_broker_index,
+        })
     }
 
     /// Returns the advertised endpoint of each listener. An advertised port of 0 becomes the port that the system has assigned.
@@ -55,12 +66,14 @@ impl KafkaListeners {
         let advertised = config.advertised_listeners.iter().zip(&self.addresses);
         advertised
             .zip(&config.security.listeners)
-            .map(|((Listener { name, host, port }, address), security)| Endpoint {
-                name: name.clone(),
-                host: host.clone(),
-                port: if *port == 0 { address.port() } else { *port },
-                security: security.protocol,
-            })
+            .map(
+                |((Listener { name, host, port }, address), security)| Endpoint {
+                    name: name.clone(),
+                    host: host.clone(),
+                    port: if *port == 0 { address.port() } else { *port },
+                    security: security.protocol,
+                },
+            )
             .collect()
     }
 
@@ -82,7 +95,9 @@ impl KafkaListeners {
         listener: StartupListener,
     ) -> Result<(), StartError> {
         let Some(socket) = listener.server.close().await else {
-            return Err(StartError::System("the listener for other nodes stopped".to_owned()));
+            return Err(StartError::System(
+                "the listener for other nodes stopped".to_owned(),
+            ));
         };
         self.sockets.insert(listener.index, socket);
         Ok(())
@@ -99,8 +114,12 @@ impl KafkaListeners {
 
 /// Whether nothing has named a host for Kafka's listener. `--port` and `--secure` keep the default one.
 fn has_default_host(config: &BrokerConfig) -> bool {
-    config.settings().explicit("listeners").iter().all(|setting| match &setting.source {
-        Source::Flag(flag) => ["--port", "--secure"].contains(&&**flag),
-        _ => false,
-    })
+    config
+        .settings()
+        .explicit("listeners")
+        .iter()
+        .all(|setting| match &setting.source {
+            Source::Flag(flag) => ["--port", "--secure"].contains(&&**flag),
+            _ => false,
+        })
 }

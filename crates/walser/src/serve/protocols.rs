@@ -27,19 +27,58 @@ use super::sockets::{Binder, BoundAddresses};
 
 /// A node binds, adds routes, serves and runs each phase of its stop in this order. It attaches by `attach_rank`.
 const PROTOCOLS: &[ProtocolRow] = &[
-    ProtocolRow { entry: insight::ENTRY, attach_rank: 0 },
-    ProtocolRow { entry: http::ENTRY, attach_rank: LAST_RANK },
-    ProtocolRow { entry: amqp_driver::ENTRY, attach_rank: 1 },
-    ProtocolRow { entry: rocketmq::ENTRY, attach_rank: 4 },
-    ProtocolRow { entry: mirror::ENTRY, attach_rank: 7 },
-    ProtocolRow { entry: mqtt::ENTRY, attach_rank: 2 },
-    ProtocolRow { entry: amqp::ENTRY, attach_rank: LAST_RANK },
-    ProtocolRow { entry: amqp_management::ENTRY, attach_rank: LAST_RANK },
-    ProtocolRow { entry: amqp_management::METRICS_ENTRY, attach_rank: LAST_RANK },
-    ProtocolRow { entry: stomp::ENTRY, attach_rank: LAST_RANK },
-    ProtocolRow { entry: nats::ENTRY, attach_rank: 3 },
-    ProtocolRow { entry: registry::ENTRY, attach_rank: 5 },
-    ProtocolRow { entry: notify::ENTRY, attach_rank: 6 },
+    ProtocolRow {
+        entry: insight::ENTRY,
+        attach_rank: 0,
+    },
+    ProtocolRow {
+        entry: http::ENTRY,
+        attach_rank: LAST_RANK,
+    },
+    ProtocolRow {
+        entry: amqp_driver::ENTRY,
+        attach_rank: 1,
+    },
+    ProtocolRow {
+        entry: rocketmq::ENTRY,
+        attach_rank: 4,
+    },
+    ProtocolRow {
+        entry: mirror::ENTRY,
+        attach_rank: 7,
+    },
+    ProtocolRow {
+        entry: mqtt::ENTRY,
+        attach_rank: 2,
+    },
+    ProtocolRow {
+        entry: amqp::ENTRY,
+        attach_rank: LAST_RANK,
+    },
+    ProtocolRow {
+        entry: amqp_management::ENTRY,
+        attach_rank: LAST_RANK,
+    },
+    ProtocolRow {
+        entry: amqp_management::METRICS_ENTRY,
+        attach_rank: LAST_RANK,
+    },
+    ProtocolRow {
+        entry: stomp::ENTRY,
+        attach_rank: LAST_RANK,
+    },
+    ProtocolRow {
+        entry: nats::ENTRY,
+        attach_rank: 3,
+    },
+    ProtocolRow {
+        entry: registry::ENTRY,
+        attach_rank: 5,
+    },
+    ProtocolRow {
+        entry: notify::ENTRY,
+        attach_rank: 6,
+    },
 ];
 
 /// The rank of a protocol that attaches nothing, or for which the order does not matter.
@@ -72,8 +111,10 @@ impl Protocols {
         let mut adapters = Vec::new();
         for row in PROTOCOLS {
             if let Some(new_adapter) = row.entry.adapter {
-                adapters
-                    .push(BuiltAdapter { adapter: new_adapter(), attach_rank: row.attach_rank });
+                adapters.push(BuiltAdapter {
+                    adapter: new_adapter(),
+                    attach_rank: row.attach_rank,
+                });
             }
         }
         Protocols { adapters }
@@ -85,7 +126,11 @@ impl Protocols {
         env: &Env,
         config: &BrokerConfig,
     ) -> Result<BoundAddresses, StartError> {
-        let mut binder = Binder { env, config, addresses: BoundAddresses::default() };
+        let mut binder = Binder {
+            env,
+            config,
+            addresses: BoundAddresses::default(),
+        };
         for BuiltAdapter { adapter, .. } in &mut self.adapters {
             adapter.bind(&mut binder).await?;
         }
@@ -145,7 +190,9 @@ impl Protocols {
 
 fn open_files_max() -> usize {
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
-    limit.and_then(|limit| limit.try_into().ok()).unwrap_or(usize::MAX)
+    limit
+        .and_then(|limit| limit.try_into().ok())
+        .unwrap_or(usize::MAX)
 }
 
 #[cfg(all(
@@ -161,7 +208,9 @@ mod tests {
     fn the_committed_openapi_document_is_current() {
         let committed: serde_json::Value =
             serde_json::from_str(include_str!("../../../http/openapi.json")).unwrap();
-        let routes = super::Protocols::of_this_build().collect_http_additions().routes;
+        let routes = super::Protocols::of_this_build()
+            .collect_http_additions()
+            .routes;
         assert!(
             committed == http::openapi::document(&routes),
             "save a broker's /api/v1/openapi.json as crates/http/openapi.json"

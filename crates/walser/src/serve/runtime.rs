@@ -17,7 +17,11 @@ pub fn runtime(config: &BrokerConfig) -> std::io::Result<tokio::runtime::Runtime
 /// Kafka has two pools, and its stock file gives one of them 3 threads and the other 8. Walser has one pool. Taking the 3 alone would leave most processors of a large machine idle.
 fn threads(config: &BrokerConfig, processors: usize) -> Option<usize> {
     let network = config.num_network_threads?;
-    Some(config.num_io_threads.map_or(network, |io| (network + io).min(processors)))
+    Some(
+        config
+            .num_io_threads
+            .map_or(network, |io| (network + io).min(processors)),
+    )
 }
 
 #[cfg(test)]
@@ -30,7 +34,9 @@ mod tests {
     fn a_stock_file_of_kafka_uses_all_processors() {
         let threads = |assignments: &[&str], processors| {
             let mut settings = Settings::new();
-            assignments.iter().for_each(|text| settings.set_flag(text).unwrap());
+            assignments
+                .iter()
+                .for_each(|text| settings.set_flag(text).unwrap());
             threads(&BrokerConfig::from_settings(settings).unwrap(), processors)
         };
         let stock = ["num.network.threads=3", "num.io.threads=8"];

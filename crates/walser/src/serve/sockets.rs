@@ -48,7 +48,10 @@ pub(super) struct BoundAddresses {
 
 impl BoundAddresses {
     pub(super) fn of_protocol(&self, protocol: Protocol) -> Vec<SocketAddr> {
-        let listeners = self.listeners.iter().filter(|listener| listener.protocol == protocol);
+        let listeners = self
+            .listeners
+            .iter()
+            .filter(|listener| listener.protocol == protocol);
         listeners.map(|listener| listener.address).collect()
     }
 }
@@ -113,8 +116,16 @@ impl Binder<'_> {
             }
 
             let socket = listeners::proxy::apply_proxy_settings(socket, &config.security);
-            let tls = if requires_tls || needs_protection { Tls::Required } else { Tls::Optional };
-            sockets.push(BoundSocket { socket, address, tls });
+            let tls = if requires_tls || needs_protection {
+                Tls::Required
+            } else {
+                Tls::Optional
+            };
+            sockets.push(BoundSocket {
+                socket,
+                address,
+                tls,
+            });
             self.addresses.listeners.push(BoundListener {
                 protocol,
                 label: setting.label,
@@ -129,8 +140,11 @@ impl Binder<'_> {
 fn configured_listeners_require_tls(config: &BrokerConfig, protocol: Protocol) -> bool {
     // RocketMQ's classic client for Go has no TLS.
     let is_rocketmq = [Protocol::ROCKETMQ, Protocol::ROCKETMQ_REMOTING].contains(&protocol);
-    let kafka_has_tls =
-        config.security.listeners.iter().all(|listener| listener.protocol.has_tls());
+    let kafka_has_tls = config
+        .security
+        .listeners
+        .iter()
+        .all(|listener| listener.protocol.has_tls());
     kafka_has_tls && !config.security.allows_insecure && !is_rocketmq
 }
 

@@ -21,7 +21,11 @@ fn durations_have_units() {
         ("soon", None),
         ("", None),
     ] {
-        assert_eq!(parse_duration(text).map(|found| found.as_secs()), expected, "{text}");
+        assert_eq!(
+            parse_duration(text).map(|found| found.as_secs()),
+            expected,
+            "{text}"
+        );
     }
 }
 
@@ -42,8 +46,18 @@ fn sizes_count_in_thousands_or_in_1024s() {
         assert_eq!(parse_bytes(text), None, "{text}");
     }
 
-    assert!(parse_bytes("1G").unwrap().unwrap_err().contains("write 1GB or 1GiB"));
-    assert!(parse_bytes("99999999TB").unwrap().unwrap_err().contains("too large"));
+    assert!(
+        parse_bytes("1G")
+            .unwrap()
+            .unwrap_err()
+            .contains("write 1GB or 1GiB")
+    );
+    assert!(
+        parse_bytes("99999999TB")
+            .unwrap()
+            .unwrap_err()
+            .contains("too large")
+    );
 }
 
 #[test]
@@ -57,7 +71,15 @@ fn log_levels_have_several_names() {
         ("3,walser_log::journal", "3,walser_log::journal"),
         ("", ""),
     ] {
-        assert_eq!(normalize_log_filter(text).as_deref(), Ok(expected), "{text}");
+        assert_eq!(
+            normalize_log_filter(text).as_deref(),
+            Ok(expected),
+            "{text}"
+        );
     }
-    assert!(normalize_log_filter("wrning").unwrap_err().contains("'wrning' is not a level"));
+    assert!(
+        normalize_log_filter("wrning")
+            .unwrap_err()
+            .contains("'wrning' is not a level")
+    );
 }

@@ -50,11 +50,19 @@ struct ResourcePattern {
 
 impl ResourcePattern {
     fn topic(name: String) -> ResourcePattern {
-        ResourcePattern { kind: ResourceKind::Topic, name, is_prefix: false }
+        ResourcePattern {
+            kind: ResourceKind::Topic,
+            name,
+            is_prefix: false,
+        }
     }
 
     fn of_acl(acl: &Acl) -> ResourcePattern {
-        ResourcePattern { kind: acl.kind, name: acl.name.clone(), is_prefix: acl.is_prefix }
+        ResourcePattern {
+            kind: acl.kind,
+            name: acl.name.clone(),
+            is_prefix: acl.is_prefix,
+        }
     }
 
     /// The name as lists show it. A literal `a*` looks like the prefix `a`.
@@ -73,7 +81,11 @@ async fn add_acls(args: &AclArgs, permission: Permission) -> Result<(), Failure>
     let principal = &args.of.principal;
     for pattern in resource_patterns(args)? {
         if args.no_purge
-            && let Some(ResourcePattern { kind, name, is_prefix }) = purge_pattern(&pattern)
+            && let Some(ResourcePattern {
+                kind,
+                name,
+                is_prefix,
+            }) = purge_pattern(&pattern)
         {
             let principal = principal.clone();
             let host = args.host.as_deref().unwrap_or(WILDCARD).to_owned();
@@ -88,11 +100,18 @@ async fn add_acls(args: &AclArgs, permission: Permission) -> Result<(), Failure>
             });
         }
 
-        let ResourcePattern { kind, ref name, is_prefix } = pattern;
+        let ResourcePattern {
+            kind,
+            ref name,
+            is_prefix,
+        } = pattern;
         let resource = Resource { kind, name };
         // Kafka needs some actions on its other resources that Walser does not.
-        let valid_actions =
-            if kind == ResourceKind::Topic { resource.checked_actions() } else { kind.actions() };
+        let valid_actions = if kind == ResourceKind::Topic {
+            resource.checked_actions()
+        } else {
+            kind.actions()
+        };
         let applicable_actions = actions
             .iter()
             .filter(|action| **action == Action::All || valid_actions.contains(action));
@@ -124,14 +143,18 @@ async fn add_acls(args: &AclArgs, permission: Permission) -> Result<(), Failure>
     let cluster = connect(&args.of.connection).await?;
     let authorizer = Authorizer::detect(&cluster, &acls).await?;
     for acl in &acls {
-        if let Some(reason) =
-            authorizer.find_defect(acl).and_then(|defect| defect.rejection_message(acl))
+        if let Some(reason) = authorizer
+            .find_defect(acl)
+            .and_then(|defect| defect.rejection_message(acl))
         {
             return Err(Failure::usage(reason));
         }
     }
 
-    Admin::new(&cluster).add_acls(&acls).await.map_err(explain_security_disabled)?;
+    Admin::new(&cluster)
+        .add_acls(&acls)
+        .await
+        .map_err(explain_security_disabled)?;
     print_acls(&acls, &authorizer, &args.of.connection, "added\n")
 }
 
@@ -152,7 +175,9 @@ impl Authorizer {
         let mut super_users = Vec::new();
         if acls.iter().any(|acl| !acl.allows) {
             // Without the permission to ask, the request for the ACLs gives the better error.
-            let response = NodeClient::from(broker).call_admin(InsightRequest::SuperUsers).await;
+            let response = NodeClient::from(broker)
+                .call_admin(InsightRequest::SuperUsers)
+                .await;
             super_users = response.unwrap_or_default();
         }
         Ok(Authorizer::Walser { super_users })
@@ -175,14 +200,25 @@ impl Authorizer {
 
 /// Whether a stored ACL belongs to `principal` as the user has typed it. Earlier releases stored blanks, and `Group:x` as `User:Group:x`.
 fn matches_principal(acl: &Acl, principal: &str) -> bool {
-    let name = acl.principal.strip_prefix("User:").unwrap_or(&acl.principal);
+    let name = acl
+        .principal
+        .strip_prefix("User:")
+        .unwrap_or(&acl.principal);
     acl.principal == principal || principal_from_input(name) == principal
 }
 
 /// Converts a pattern for topics to the pattern for their pseudo-topics `@purge:TOPIC`. Denying reads there forbids purging the queues in those topics. Returns `None` for other resources, and for pseudo-topics.
 fn purge_pattern(pattern: &ResourcePattern) -> Option<ResourcePattern> {
-    let ResourcePattern { kind, ref name, is_prefix } = *pattern;
-    let (name, is_prefix) = if name == WILDCARD { ("", true) } else { (name.as_str(), is_prefix) };
+    let ResourcePattern {
+        kind,
+        ref name,
+        is_prefix,
+    } = *pattern;
+    let (name, is_prefix) = if name == WILDCARD {
+        ("", true)
+    } else {
+        (name.as_str(), is_prefix)
+    };
     let is_real_topic = kind == ResourceKind::Topic && !name.contains(['@', ':']);
     is_real_topic.then(|| ResourcePattern {
         kind,
@@ -213,7 +249,9 @@ async fn remove_acls(removal: &RemoveAclsArgs) -> Result<(), Failure> {
     let authorizer = Authorizer::detect(&cluster, &acls).await?;
     let wildcard_principal = principal_of(WILDCARD);
     let wildcard_has_permissions = args.of.principal != wildcard_principal
-        && acls.iter().any(|acl| acl.allows && acl.principal == wildcard_principal);
+        && acls
+            .iter()
+            .any(|acl| acl.allows && acl.principal == wildcard_principal);
     let matches_pattern = |acl: &Acl| {
         let acl_name = ResourcePattern::of_acl(acl).display_name();
         patterns
@@ -227,15 +265,23 @@ async fn remove_acls(removal: &RemoveAclsArgs) -> Result<(), Failure> {
             && (patterns.is_empty() || matches_pattern(acl))
             && args.host.as_ref().is_none_or(|host| *host == acl.host)
             && (!patterns.is_empty()
-                || args.vhost.as_ref().is_none_or(|vhost| is_amqp_pattern_in(vhost, acl)))
+                || args
+                    .vhost
+                    .as_ref()
+                    .is_none_or(|vhost| is_amqp_pattern_in(vhost, acl)))
     });
     if acls.is_empty() {
-        return Err(Failure::not_found("there is no such ACL; 'walser acl list' shows the ACLs"));
+        return Err(Failure::not_found(
+            "there is no such ACL; 'walser acl list' shows the ACLs",
+        ));
     }
 
     // Removing all ACLs of a user leaves its denials, or it would gain the permissions that all users have.
     if patterns.is_empty() && wildcard_has_permissions && !removal.ineffective {
-        let denials = acls.extract_if(.., |acl| !acl.allows).map(|acl| acl.to_string()).collect();
+        let denials = acls
+            .extract_if(.., |acl| !acl.allows)
+            .map(|acl| acl.to_string())
+            .collect();
         super::backlogs::warn_with_list(
             "these denials stay, because ACLs for all users exist; name a resource to remove its denial",
             denials,
@@ -251,13 +297,21 @@ async fn remove_acls(removal: &RemoveAclsArgs) -> Result<(), Failure> {
 /// Prints all ACLs, or those that apply to one user, which include the ACLs for all users.
 async fn list_acls(args: &ListAclsArgs) -> Result<(), Failure> {
     let cluster = connect(&args.connection).await?;
-    let mut acls = Admin::new(&cluster).list_acls().await.map_err(explain_security_disabled)?;
+    let mut acls = Admin::new(&cluster)
+        .list_acls()
+        .await
+        .map_err(explain_security_disabled)?;
     if let Some(principal) = &args.principal {
         acls.retain(|acl| {
             matches_principal(acl, principal) || acl.principal == principal_of(WILDCARD)
         });
     }
-    print_acls(&acls, &Authorizer::detect(&cluster, &acls).await?, &args.connection, "")
+    print_acls(
+        &acls,
+        &Authorizer::detect(&cluster, &acls).await?,
+        &args.connection,
+        "",
+    )
 }
 
 /// Asks the controller whether a user may perform an action on a resource, and prints the verdict with its reason. Fails with the exit code for a denial if not.
@@ -276,8 +330,9 @@ async fn test_permission(args: &TestAclArgs) -> Result<(), Failure> {
     // Changes of ACLs go to the controller too, so its response reflects those made before.
     let cluster = connect(&args.of.connection).await?;
     let controller_client = NodeClient::from(cluster.connect_to_controller().await?);
-    let verdict: PermissionDecision =
-        controller_client.call_admin(InsightRequest::TestPermission(query)).await?;
+    let verdict: PermissionDecision = controller_client
+        .call_admin(InsightRequest::TestPermission(query))
+        .await?;
 
     let yes_or_no = if verdict.allowed { "yes" } else { "no" };
     print_result(
@@ -289,13 +344,20 @@ async fn test_permission(args: &TestAclArgs) -> Result<(), Failure> {
         Ok(())
     } else {
         // The reason is already printed, so the failure only sets the exit code.
-        Err(Failure { kind: FailureKind::Denied, messages: Vec::new() })
+        Err(Failure {
+            kind: FailureKind::Denied,
+            messages: Vec::new(),
+        })
     }
 }
 
 /// Collects the ACL actions from `--read`, `--write`, `--all` and `--action`.
 fn selected_actions(args: &AclArgs) -> Vec<Action> {
-    let flags = [(args.read, Action::Read), (args.write, Action::Write), (args.all, Action::All)];
+    let flags = [
+        (args.read, Action::Read),
+        (args.write, Action::Write),
+        (args.all, Action::All),
+    ];
     flags
         .into_iter()
         .filter_map(|(is_set, action)| is_set.then_some(action))
@@ -312,13 +374,27 @@ fn resource_patterns(args: &AclArgs) -> Result<Vec<ResourcePattern>, Failure> {
         .iter()
         // An AMQP permission is a regular expression, so its commas separate nothing.
         .flat_map(|list| {
-            list.splitn(if list.starts_with(AMQP_ACL_PREFIX) { 1 } else { usize::MAX }, ',')
+            list.splitn(
+                if list.starts_with(AMQP_ACL_PREFIX) {
+                    1
+                } else {
+                    usize::MAX
+                },
+                ',',
+            )
         })
         .map(|topic| (ResourceKind::Topic, topic.trim()));
-    let groups = args.group.iter().map(|group| (ResourceKind::Group, group.as_str()));
-    let transactional_ids =
-        args.transactional_id.iter().map(|id| (ResourceKind::TransactionalId, id.as_str()));
-    let cluster = args.cluster.then_some((ResourceKind::Cluster, Resource::CLUSTER.name));
+    let groups = args
+        .group
+        .iter()
+        .map(|group| (ResourceKind::Group, group.as_str()));
+    let transactional_ids = args
+        .transactional_id
+        .iter()
+        .map(|id| (ResourceKind::TransactionalId, id.as_str()));
+    let cluster = args
+        .cluster
+        .then_some((ResourceKind::Cluster, Resource::CLUSTER.name));
 
     let mut patterns = Vec::new();
     for (kind, text) in topics.chain(groups).chain(transactional_ids).chain(cluster) {
@@ -326,9 +402,15 @@ fn resource_patterns(args: &AclArgs) -> Result<Vec<ResourcePattern>, Failure> {
         let has_own_syntax = [AMQP_ACL_PREFIX, MQTT_ACL_PREFIX, NATS_ACL_PREFIX]
             .iter()
             .any(|reserved| text.starts_with(reserved));
-        let prefix = text.strip_suffix('*').filter(|_| text != WILDCARD && !has_own_syntax);
+        let prefix = text
+            .strip_suffix('*')
+            .filter(|_| text != WILDCARD && !has_own_syntax);
         let name = prefix.unwrap_or(text).to_owned();
-        patterns.push(ResourcePattern { kind, name, is_prefix: prefix.is_some() });
+        patterns.push(ResourcePattern {
+            kind,
+            name,
+            is_prefix: prefix.is_some(),
+        });
     }
     for filter in &args.mqtt {
         patterns.push(ResourcePattern::topic(format!("{MQTT_ACL_PREFIX}{filter}")));
@@ -338,7 +420,10 @@ fn resource_patterns(args: &AclArgs) -> Result<Vec<ResourcePattern>, Failure> {
     }
 
     let apps = args.notify.iter().map(|app| (NOTIFY_APP_ACL_PREFIX, app));
-    let schema_subjects = args.schema.iter().map(|subject| (SCHEMA_ACL_PREFIX, subject));
+    let schema_subjects = args
+        .schema
+        .iter()
+        .map(|subject| (SCHEMA_ACL_PREFIX, subject));
     for (reserved, text) in apps.chain(schema_subjects) {
         let prefix = text.strip_suffix('*');
         let name = format!("{reserved}{}", prefix.unwrap_or(text));
@@ -359,7 +444,15 @@ fn print_acls(
     connection: &ConnectionArgs,
     title: &str,
 ) -> Result<(), Failure> {
-    let mut rows = Rows::new(&["effect", "principal", "action", "kind", "name", "host", "problem"]);
+    let mut rows = Rows::new(&[
+        "effect",
+        "principal",
+        "action",
+        "kind",
+        "name",
+        "host",
+        "problem",
+    ]);
     for acl in acls {
         rows.push([
             json!(if acl.allows { "allow" } else { "deny" }),
@@ -372,7 +465,11 @@ fn print_acls(
         ]);
     }
     rows.drop_last_column_if_empty();
-    print_result(connection, &rows.to_json(), &format!("{title}{}", rows.to_table()))
+    print_result(
+        connection,
+        &rows.to_json(),
+        &format!("{title}{}", rows.to_table()),
+    )
 }
 
 /// Converts a client error, and explains the case of a broker without authentication.
@@ -422,13 +519,16 @@ fn amqp_patterns(args: &AclArgs) -> Result<Vec<ResourcePattern>, Failure> {
     if args.queue.is_empty() && args.exchange.is_empty() {
         return Ok(Vec::new());
     }
-    Err(Failure::usage("this build lacks AMQP; name the topic with --topic"))
+    Err(Failure::usage(
+        "this build lacks AMQP; name the topic with --topic",
+    ))
 }
 
 /// Whether `acl` is an AMQP permission pattern of the virtual host `vhost`.
 #[cfg(any(feature = "amqp", feature = "stomp"))]
 fn is_amqp_pattern_in(vhost: &str, acl: &Acl) -> bool {
-    acl.amqp_pattern().is_some_and(|(acl_vhost, ..)| acl_vhost == amqp::naming::escaped_host(vhost))
+    acl.amqp_pattern()
+        .is_some_and(|(acl_vhost, ..)| acl_vhost == amqp::naming::escaped_host(vhost))
 }
 
 #[cfg(not(any(feature = "amqp", feature = "stomp")))]

@@ -83,7 +83,10 @@ pub(super) struct Backlogs {
 impl From<Option<Vec<Backlog>>> for Backlogs {
     /// `None` stands for backlogs that are not known.
     fn from(items: Option<Vec<Backlog>>) -> Backlogs {
-        Backlogs { is_incomplete: items.is_none(), items: items.unwrap_or_default() }
+        Backlogs {
+            is_incomplete: items.is_none(),
+            items: items.unwrap_or_default(),
+        }
     }
 }
 
@@ -96,17 +99,28 @@ pub(super) fn confirm_loss(consent: LossConsent) -> Result<(), Failure> {
 impl Backlogs {
     /// Fetches the consumers' backlogs that match `query`. A broker without this view gives an empty list. If the broker does not tell, or some node does not respond, the list is marked as incomplete.
     async fn fetch(connection: &ConnectionArgs, query: ViewQuery) -> Backlogs {
-        let request = InsightRequest::Backlog(ViewQuery { limit: Some(CONSUMERS_MAX), ..query });
+        let request = InsightRequest::Backlog(ViewQuery {
+            limit: Some(CONSUMERS_MAX),
+            ..query
+        });
         let listing = match fetch_optional_view::<Listing<Backlog>>(connection, request).await {
             OptionalView::Available(listing) => listing,
             OptionalView::Unsupported => return Backlogs::default(),
-            OptionalView::Unknown => return Backlogs { items: Vec::new(), is_incomplete: true },
+            OptionalView::Unknown => {
+                return Backlogs {
+                    items: Vec::new(),
+                    is_incomplete: true,
+                };
+            }
         };
         let is_incomplete = !listing.missing_nodes.is_empty();
         if is_incomplete {
             eprintln!("warning: a node does not answer, so some consumers may not be listed");
         }
-        Backlogs { items: listing.items, is_incomplete }
+        Backlogs {
+            items: listing.items,
+            is_incomplete,
+        }
     }
 
     pub(super) async fn fetch_all(connection: &ConnectionArgs) -> Backlogs {
@@ -116,7 +130,10 @@ impl Backlogs {
     pub(super) async fn fetch_for_topic(connection: &ConnectionArgs, topic: &str) -> Backlogs {
         Backlogs::fetch(
             connection,
-            ViewQuery { topic: Some(topic.to_owned()), ..ViewQuery::default() },
+            ViewQuery {
+                topic: Some(topic.to_owned()),
+                ..ViewQuery::default()
+            },
         )
         .await
     }
@@ -127,9 +144,14 @@ impl Backlogs {
         kind: &str,
         name: &str,
     ) -> Backlogs {
-        let candidates =
-            Backlogs::fetch(connection, ViewQuery { q: name.to_owned(), ..ViewQuery::default() })
-                .await;
+        let candidates = Backlogs::fetch(
+            connection,
+            ViewQuery {
+                q: name.to_owned(),
+                ..ViewQuery::default()
+            },
+        )
+        .await;
         candidates.filter(|backlog| backlog.reader == name && backlog.kind.ends_with(kind))
     }
 
@@ -162,12 +184,19 @@ impl Backlogs {
         consent: LossConsent,
     ) -> Result<(), Failure> {
         self.warn(heading);
-        if self.may_have_messages() { confirm_loss(consent) } else { Ok(()) }
+        if self.may_have_messages() {
+            confirm_loss(consent)
+        } else {
+            Ok(())
+        }
     }
 
     /// Prints the consumers below a heading, if there are any.
     pub(super) fn warn(&self, heading: &str) {
-        warn_with_list(heading, Vec::from_iter(self.items.iter().map(format_backlog)));
+        warn_with_list(
+            heading,
+            Vec::from_iter(self.items.iter().map(format_backlog)),
+        );
     }
 }
 
@@ -207,16 +236,20 @@ fn format_backlog(backlog: &Backlog) -> String {
         Some(count) => format!("{} waiting", format_count(count.unsigned_abs())),
         None => "an unknown number waiting".to_owned(),
     }];
-    for (count, label) in
-        [(backlog.in_flight.unwrap_or(0), "in flight"), (backlog.delayed, "delayed")]
-    {
+    for (count, label) in [
+        (backlog.in_flight.unwrap_or(0), "in flight"),
+        (backlog.delayed, "delayed"),
+    ] {
         counts
             .extend((count > 0).then(|| format!("{} {label}", format_count(count.unsigned_abs()))));
     }
     counts.extend(backlog.consumers.map(|count| format!("{count} connected")));
 
-    let topic =
-        backlog.topic.as_ref().map(|topic| format!(" on topic {topic}")).unwrap_or_default();
+    let topic = backlog
+        .topic
+        .as_ref()
+        .map(|topic| format!(" on topic {topic}"))
+        .unwrap_or_default();
     format!(
         "{} '{}'{topic}: {}",
         backlog.kind,

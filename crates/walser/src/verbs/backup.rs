@@ -56,8 +56,10 @@ pub(crate) fn run(verb: &BackupVerb) -> Result<(), Failure> {
             BackupVerb::Prune(args) => prune(args, bucket, progress).await,
         }
     });
-    let runtime =
-        tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()?;
     runtime.block_on(async {
         tokio::select! {
             result = command => result,
@@ -100,22 +102,33 @@ fn push_backup_row(rows: &mut Rows, backup: &Backup) {
 fn print_backup(format: OutputFormat, backup: &Backup, text: &str) -> Result<(), Failure> {
     let mut rows = Rows::new(COLUMNS);
     push_backup_row(&mut rows, backup);
-    Ok(output::print_json_or_text(format, &rows.to_json()[0], text)?)
+    Ok(output::print_json_or_text(
+        format,
+        &rows.to_json()[0],
+        text,
+    )?)
 }
 
 /// Makes a backup of the selected topics and prints its summary. Fails afterwards if the backup is incomplete.
 async fn create(args: &CreateArgs, bucket: &Bucket, progress: &Progress) -> Result<(), Failure> {
     // An empty selection means all topics.
-    let topics =
-        if args.topics.iter().any(|pattern| pattern == "*") { &[][..] } else { &args.topics };
+    let topics = if args.topics.iter().any(|pattern| pattern == "*") {
+        &[][..]
+    } else {
+        &args.topics
+    };
     let options = Options {
         password: backup_password(),
         is_full: args.full,
         selection: topic_selection(topics, &args.exclude),
     };
     let cluster = super::connect(&args.connection).await?;
-    let backup =
-        with_progress(progress, None, backup::create(&cluster, bucket, &options, progress)).await?;
+    let backup = with_progress(
+        progress,
+        None,
+        backup::create(&cluster, bucket, &options, progress),
+    )
+    .await?;
 
     let backed_up_topics = backup.partitions.iter().map(|partition| &*partition.topic);
     // Warns of an `--exclude` pattern that matches no topic.
@@ -145,7 +158,10 @@ async fn list(args: &ListArgs, bucket: &Bucket) -> Result<(), Failure> {
     if let Some(dir) = bucket.url().strip_prefix("file://")
         && !Env::system().disk.exists(Path::new(dir))
     {
-        eprintln!("warning: the directory {} does not exist", output::escape_control_chars(dir));
+        eprintln!(
+            "warning: the directory {} does not exist",
+            output::escape_control_chars(dir)
+        );
     }
 
     let mut rows = Rows::new(COLUMNS);
@@ -200,20 +216,36 @@ async fn prune(args: &PruneArgs, bucket: &Bucket, progress: &Progress) -> Result
         weekly: args.keep_weekly,
         monthly: args.keep_monthly,
     };
-    if [retention.last, retention.daily, retention.weekly, retention.monthly] == [0; 4] {
+    if [
+        retention.last,
+        retention.daily,
+        retention.weekly,
+        retention.monthly,
+    ] == [0; 4]
+    {
         return Err(Failure::usage(
             "say which backups stay, as with --keep-daily 7 --keep-weekly 4",
         ));
     }
     let pruned = backup::prune(&Env::system(), bucket, retention, args.dry_run, progress).await?;
     if pruned.backups.is_empty() {
-        return Err(Failure::not_found(format!("{} has no backup", bucket.url())));
+        return Err(Failure::not_found(format!(
+            "{} has no backup",
+            bucket.url()
+        )));
     }
 
     let mut rows = Rows::new(&["id", "kept"]);
-    pruned.backups.iter().for_each(|(id, is_kept)| rows.push([json!(id), json!(is_kept)]));
+    pruned
+        .backups
+        .iter()
+        .for_each(|(id, is_kept)| rows.push([json!(id), json!(is_kept)]));
     let deleted_count = pruned.backups.values().filter(|is_kept| !**is_kept).count();
-    let verb = if args.dry_run { "would delete" } else { "deleted" };
+    let verb = if args.dry_run {
+        "would delete"
+    } else {
+        "deleted"
+    };
     let text = format!(
         "{}{verb} {deleted_count} of {} backups, and {} objects\n",
         rows.to_table(),

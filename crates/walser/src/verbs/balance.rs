@@ -30,10 +30,16 @@ pub(super) async fn send_balancer_command(
     connection: &ConnectionArgs,
     command: BalanceCommand,
 ) -> Result<(), Failure> {
-    let result = NodeClient::connect(connection).await?.call_admin(command).await;
+    let result = NodeClient::connect(connection)
+        .await?
+        .call_admin(command)
+        .await;
     // The cluster rejects a command because of its present state, which is no usage error.
     result.map_err(|failure| match failure.kind {
-        FailureKind::Usage => Failure { kind: FailureKind::Failed, ..failure },
+        FailureKind::Usage => Failure {
+            kind: FailureKind::Failed,
+            ..failure
+        },
         _ => failure,
     })
 }
@@ -74,7 +80,9 @@ pub(super) async fn node_addresses(
         )));
     }
     nodes.sort_by_key(|(_, is_alive)| !is_alive);
-    let others = nodes.iter().filter(|(broker, _)| Some(broker.id) != excluded_node);
+    let others = nodes
+        .iter()
+        .filter(|(broker, _)| Some(broker.id) != excluded_node);
     Ok(Vec::from_iter(others.map(|(broker, _)| broker.address())).join(","))
 }
 
@@ -129,7 +137,9 @@ pub(super) async fn wait_for_moves(
                 last_warning.clone_from(&obstacle);
                 let blocker = if is_moving { None } else { obstacle };
                 blocker.map(|reason| {
-                    Failure::failed(format!("{reason} The cluster goes on by itself once it can."))
+                    Failure::failed(format!(
+                        "{reason} The cluster goes on by itself once it can."
+                    ))
                 })
             }
             Err(failure) => Some(failure),
@@ -154,14 +164,21 @@ pub(super) async fn set_drain_state(args: &NodeArgs, state: ServiceState) -> Res
     node_addresses(&Admin::new(&connect(connection).await?), Some(node)).await?;
     send_balancer_command(connection, BalanceCommand::Serve(NodeId(node), state)).await?;
 
-    let nodes = fetch_overview(connection, &connection.bootstrap_server, PlannedMoves::Current)
-        .await?
-        .nodes;
+    let nodes = fetch_overview(
+        connection,
+        &connection.bootstrap_server,
+        PlannedMoves::Current,
+    )
+    .await?
+    .nodes;
     let (leader_count, is_alive) = nodes
         .iter()
         .find(|status| status.node.0 == node)
         .map_or((0, false), |status| (status.leaders, status.is_alive));
-    if nodes.iter().all(|status| !status.is_alive || status.service != ServiceState::Serving) {
+    if nodes
+        .iter()
+        .all(|status| !status.is_alive || status.service != ServiceState::Serving)
+    {
         eprintln!("warning: no live node serves, so drained ones lead");
     }
 
@@ -194,8 +211,11 @@ pub(super) async fn rebalance(args: &RebalanceArgs) -> Result<(), Failure> {
     }
 
     let overview = if args.dry_run || args.pause || args.resume || args.no_wait {
-        let planned_moves =
-            if args.dry_run { PlannedMoves::AfterRebalanceRequest } else { PlannedMoves::Current };
+        let planned_moves = if args.dry_run {
+            PlannedMoves::AfterRebalanceRequest
+        } else {
+            PlannedMoves::Current
+        };
         fetch_overview(connection, &connection.bootstrap_server, planned_moves).await?
     } else {
         // Polls the same node as before, because it already knows of the command, until it has stopped evening out the load.
@@ -263,10 +283,33 @@ fn print_overview(overview: &BalanceOverview, format: OutputFormat) -> std::io::
         ]);
     }
 
-    let mut moves = Rows::new(&["topic", "partition", "from", "to", "bytes", "copied", "reason"]);
-    let moves_max = if format == OutputFormat::Json { usize::MAX } else { LISTED_MOVES_MAX };
-    for PartitionMove { topic, partition, from, to, bytes, copied, reason } in
-        overview.running.iter().chain(&overview.planned).take(moves_max)
+    let mut moves = Rows::new(&[
+        "topic",
+        "partition",
+        "from",
+        "to",
+        "bytes",
+        "copied",
+        "reason",
+    ]);
+    let moves_max = if format == OutputFormat::Json {
+        usize::MAX
+    } else {
+        LISTED_MOVES_MAX
+    };
+    for PartitionMove {
+        topic,
+        partition,
+        from,
+        to,
+        bytes,
+        copied,
+        reason,
+    } in overview
+        .running
+        .iter()
+        .chain(&overview.planned)
+        .take(moves_max)
     {
         let reason = reason.map_or_else(|| json!("running"), |reason| json!(reason));
         moves.push([
@@ -309,7 +352,11 @@ fn print_overview(overview: &BalanceOverview, format: OutputFormat) -> std::io::
             output::format_size(*bytes_left)
         )
     };
-    text.extend(obstacle.iter().map(|obstacle| format!("warning: {obstacle}\n")));
+    text.extend(
+        obstacle
+            .iter()
+            .map(|obstacle| format!("warning: {obstacle}\n")),
+    );
     if !is_enabled {
         text += "balance.enable is false, so replicas move only when a person asks\n";
     }

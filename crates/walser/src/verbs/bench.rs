@@ -37,7 +37,9 @@ async fn consume(args: &BenchConsumeArgs) -> Result<(), Failure> {
     let mut reader = RangeReader::new(&cluster, options);
     reader.assign(offset_ranges).await?;
 
-    let total = reader.remaining_offsets().min(args.records.unwrap_or(u64::MAX));
+    let total = reader
+        .remaining_offsets()
+        .min(args.records.unwrap_or(u64::MAX));
     if total == 0 {
         return Err(Failure::failed(format!(
             "topic '{}' is empty; fill it with 'walser bench produce {0}'",

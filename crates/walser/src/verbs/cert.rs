@@ -23,7 +23,9 @@ pub(crate) fn run(verb: CertVerb) -> Result<(), Failure> {
             Some(file) => files::print_certificates(&env, &file, args.output),
             None => files::print_certificates(
                 &env,
-                &files::load_security_files(&env, &args.local)?.security_dir.node_key_file(),
+                &files::load_security_files(&env, &args.local)?
+                    .security_dir
+                    .node_key_file(),
                 args.output,
             ),
         },
@@ -40,9 +42,13 @@ pub(crate) fn run(verb: CertVerb) -> Result<(), Failure> {
 /// Prints a token with which a new node can join the cluster. It is made from the node's certificate authority and address, and expires after `--minutes`.
 pub(super) fn print_join_token(args: &TokenArgs) -> Result<(), Failure> {
     let env = Env::system();
-    let NodeSecurityFiles { security_dir, authority } =
-        files::load_security_files(&env, &args.local)?;
-    let address = env.disk.read(&security_dir.address_file(), STORE_BYTES_MAX)?;
+    let NodeSecurityFiles {
+        security_dir,
+        authority,
+    } = files::load_security_files(&env, &args.local)?;
+    let address = env
+        .disk
+        .read(&security_dir.address_file(), STORE_BYTES_MAX)?;
     let expires_ms = env.clock.wall_ms() + i64::from(args.minutes) * 60_000;
 
     let token = authority.join_token(&String::from_utf8_lossy(&address), expires_ms);
@@ -51,7 +57,10 @@ pub(super) fn print_join_token(args: &TokenArgs) -> Result<(), Failure> {
 
 /// Gives a node a new key and certificate, for the hosts of its old certificate and for `more_hosts`.
 fn renew(env: &Env, data_dir: &DataDirArgs, more_hosts: Vec<String>) -> Result<(), Failure> {
-    let NodeSecurityFiles { security_dir, authority } = files::load_security_files(env, data_dir)?;
+    let NodeSecurityFiles {
+        security_dir,
+        authority,
+    } = files::load_security_files(env, data_dir)?;
     let old_chain = Certificate::read_all(env, &security_dir.node_key_file(), &Secret::default())?;
     let mut hosts: Vec<_> = old_chain
         .into_iter()

@@ -73,7 +73,11 @@ async fn status(args: &ClusterStatusArgs) -> Result<(), Failure> {
 
     let Some(health) = health else {
         // The broker is not Walser.
-        return Ok(if is_json { output::print_json(&report) } else { Ok(()) }?);
+        return Ok(if is_json {
+            output::print_json(&report)
+        } else {
+            Ok(())
+        }?);
     };
 
     if is_json {
@@ -82,9 +86,12 @@ async fn status(args: &ClusterStatusArgs) -> Result<(), Failure> {
         if let Some(version) = health.version {
             report["version"] = json!(version);
         }
-        let (notes, problems): (Vec<_>, Vec<_>) =
-            findings.iter().partition(|finding| finding.severity == Severity::Info);
-        let warnings = problems.iter().filter(|finding| finding.severity == Severity::Warning);
+        let (notes, problems): (Vec<_>, Vec<_>) = findings
+            .iter()
+            .partition(|finding| finding.severity == Severity::Info);
+        let warnings = problems
+            .iter()
+            .filter(|finding| finding.severity == Severity::Warning);
         report["warnings"] = warnings.map(ToString::to_string).collect();
         report["problems"] = problems.into_iter().map(problem_json).collect();
         report["notes"] = json!(notes);
@@ -97,17 +104,20 @@ async fn status(args: &ClusterStatusArgs) -> Result<(), Failure> {
     }
 
     match health {
-        ClusterHealth { is_waiting: true, .. } => {
-            Err(Failure::failed("the node waits for its cluster"))
-        }
-        ClusterHealth { has_majority: false, problems, .. }
-            if problems.iter().all(|problem| problem.id != "no_majority") =>
-        {
+        ClusterHealth {
+            is_waiting: true, ..
+        } => Err(Failure::failed("the node waits for its cluster")),
+        ClusterHealth {
+            has_majority: false,
+            problems,
+            ..
+        } if problems.iter().all(|problem| problem.id != "no_majority") => {
             Err(Failure::failed("the node serves no clients"))
         }
-        ClusterHealth { has_majority: false, .. } => {
-            Err(Failure::failed("the node reaches no majority"))
-        }
+        ClusterHealth {
+            has_majority: false,
+            ..
+        } => Err(Failure::failed("the node reaches no majority")),
         _ => Ok(()),
     }
 }
@@ -130,8 +140,9 @@ async fn collect_status(
     let fetch_findings = async {
         // The status has to appear even if an unhealthy node cannot respond. The findings in its health report then have to do.
         let request = findings::fetch_findings(node?, Some(health?), InsightRequest::Findings);
-        let all_findings =
-            env::clock::timeout(FINDINGS_TIMEOUT, request).await.and_then(Result::ok);
+        let all_findings = env::clock::timeout(FINDINGS_TIMEOUT, request)
+            .await
+            .and_then(Result::ok);
         all_findings.or_else(|| health.map(findings::from_health))
     };
     let (description, findings) = tokio::join!(fetch_description, fetch_findings);
@@ -165,13 +176,19 @@ async fn describe_cluster(
     let lacks_majority = health.is_some_and(|health| !health.has_majority);
 
     // Without a majority, dead nodes still count as alive, and asking them would keep the command waiting.
-    let log_dirs = if lacks_majority { Vec::new() } else { admin.describe_log_dirs().await? };
+    let log_dirs = if lacks_majority {
+        Vec::new()
+    } else {
+        admin.describe_log_dirs().await?
+    };
     if lacks_majority {
         quorum.leader = None;
     }
     let versions = setting_by_node(&admin, &log_dirs, "walser.version").await;
     // Only another broker needs these warnings. Walser reports an offline directory among its health findings.
-    let offline_dirs = log_dirs.iter().filter(|dir| health.is_none() && dir.error.is_some());
+    let offline_dirs = log_dirs
+        .iter()
+        .filter(|dir| health.is_none() && dir.error.is_some());
     let warnings = Vec::from_iter(offline_dirs.map(|dir| {
         let path = output::escape_control_chars(&dir.path);
         format!(
@@ -185,8 +202,13 @@ async fn describe_cluster(
     let unresponsive_nodes = find_unresponsive_nodes(&nodes, &log_dirs);
     let mut text = String::new();
     if args.connection.output == OutputFormat::Table {
-        let controller = quorum.leader.map_or("none".to_owned(), |id| format!("node {id}"));
-        let heading = format!("cluster     {}\ncontroller  {controller}\n\n", nodes.cluster_id);
+        let controller = quorum
+            .leader
+            .map_or("none".to_owned(), |id| format!("node {id}"));
+        let heading = format!(
+            "cluster     {}\ncontroller  {controller}\n\n",
+            nodes.cluster_id
+        );
         let mut partitions = topics.iter().flat_map(|topic| &topic.partitions);
         let partitions = if lacks_majority {
             "without a majority, this node cannot tell which replicas are in sync\n".to_owned()
@@ -199,7 +221,11 @@ async fn describe_cluster(
             under_replicated::format_summary(&under_replicated, &unresponsive_nodes, node).await
         };
         text = format!("{heading}{}\n{partitions}", rows.to_table());
-        text.extend(warnings.iter().map(|warning| format!("warning: {warning}\n")));
+        text.extend(
+            warnings
+                .iter()
+                .map(|warning| format!("warning: {warning}\n")),
+        );
     }
 
     let report = json!({
@@ -220,14 +246,24 @@ fn find_unresponsive_nodes(nodes: &ClusterNodes, log_dirs: &[LogDir]) -> Vec<i32
         return Vec::new();
     }
 
-    let alive = nodes.brokers.iter().filter(|(_, is_alive)| *is_alive).map(|(broker, _)| broker.id);
-    alive.filter(|id| log_dirs.iter().all(|dir| dir.broker != *id)).collect()
+    let alive = nodes
+        .brokers
+        .iter()
+        .filter(|(_, is_alive)| *is_alive)
+        .map(|(broker, _)| broker.id);
+    alive
+        .filter(|id| log_dirs.iter().all(|dir| dir.broker != *id))
+        .collect()
 }
 
 /// Fetches the value of the setting `name` from each node that appears in `log_dirs`. The other nodes have just failed to respond, so asking them would only cost time.
 async fn setting_by_node(admin: &Admin, log_dirs: &[LogDir], name: &str) -> BTreeMap<i32, String> {
     let mut values = BTreeMap::new();
-    for node in log_dirs.iter().map(|dir| dir.broker).collect::<BTreeSet<_>>() {
+    for node in log_dirs
+        .iter()
+        .map(|dir| dir.broker)
+        .collect::<BTreeSet<_>>()
+    {
         let broker = ConfigResource::broker(node);
         let entries = admin.describe_configs(&broker, Some(&[name])).await;
         let value = entries.into_iter().flatten().find_map(|entry| entry.value);
@@ -276,9 +312,13 @@ fn node_rows(
         let id = broker.id;
         let dirs = || log_dirs.iter().filter(move |dir| dir.broker == id);
         let has_responded = dirs().next().is_some();
-        let used_bytes: i64 =
-            dirs().flat_map(|dir| &dir.replicas).map(|replica| replica.bytes).sum();
-        let free_bytes = dirs().filter_map(|dir| dir.usable_bytes).reduce(i64::saturating_add);
+        let used_bytes: i64 = dirs()
+            .flat_map(|dir| &dir.replicas)
+            .map(|replica| replica.bytes)
+            .sum();
+        let free_bytes = dirs()
+            .filter_map(|dir| dir.usable_bytes)
+            .reduce(i64::saturating_add);
         let role = match id {
             id if quorum.leader == Some(id) => "leader",
             id if quorum.voters.contains(&id) => "voter",

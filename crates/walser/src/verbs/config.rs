@@ -96,8 +96,15 @@ async fn explain(args: &ExplainArgs) -> Result<(), Failure> {
             let mut documents: Vec<Value> =
                 definitions.iter().map(|key| definition_json(key)).collect();
             // Some settings have the same name for a broker and for a topic.
-            let scope = if args.resource.topic.is_some() { Scope::Topic } else { Scope::Broker };
-            let scope_index = definitions.iter().position(|key| key.scope == scope).unwrap_or(0);
+            let scope = if args.resource.topic.is_some() {
+                Scope::Topic
+            } else {
+                Scope::Broker
+            };
+            let scope_index = definitions
+                .iter()
+                .position(|key| key.scope == scope)
+                .unwrap_or(0);
             if let (Some(entry), Some(document)) = (&resource_entry, documents.get_mut(scope_index))
             {
                 document["value"] = json!(entry.value.as_deref());
@@ -116,8 +123,10 @@ async fn explain(args: &ExplainArgs) -> Result<(), Failure> {
             Ok(output::print_json(&Value::Array(documents))?)
         }
         OutputFormat::Table => {
-            let mut text: Vec<String> =
-                definitions.iter().map(|key| format_definition(key)).collect();
+            let mut text: Vec<String> = definitions
+                .iter()
+                .map(|key| format_definition(key))
+                .collect();
             if let Some(broker_values) = &broker_values {
                 broker_values.append_to(&mut text);
             }
@@ -134,7 +143,10 @@ async fn explain(args: &ExplainArgs) -> Result<(), Failure> {
 /// What a running broker reports for the setting that is being explained.
 enum LiveValues {
     /// One value for each definition of the setting. A name can be defined for brokers and for topics.
-    Known { broker: String, values: Vec<LiveValue> },
+    Known {
+        broker: String,
+        values: Vec<LiveValue>,
+    },
     /// No broker has responded, for this reason.
     Unknown(String),
 }
@@ -167,14 +179,22 @@ impl LiveValues {
     ) -> Result<LiveValues, Failure> {
         let cluster = connect(&args.connection).await?;
         let info = cluster.info();
-        let node =
-            info.brokers.first().ok_or_else(|| Failure::failed("the cluster has no broker"))?;
+        let node = info
+            .brokers
+            .first()
+            .ok_or_else(|| Failure::failed("the cluster has no broker"))?;
         let results =
             describe_configs(&cluster, BROKER_RESOURCE, &[&node.id.to_string()], None).await?;
-        let entries: Vec<_> = results.into_iter().flat_map(|(_, entries)| entries).collect();
+        let entries: Vec<_> = results
+            .into_iter()
+            .flat_map(|(_, entries)| entries)
+            .collect();
         Ok(LiveValues::Known {
             broker: format!("broker {} at {}:{}", node.id, node.host, node.port),
-            values: definitions.iter().map(|key| LiveValue::resolve(key, &entries)).collect(),
+            values: definitions
+                .iter()
+                .map(|key| LiveValue::resolve(key, &entries))
+                .collect(),
         })
     }
 
@@ -278,9 +298,16 @@ pub(super) async fn fetch_topic_setting(
 ) -> Result<BTreeMap<String, String>, Failure> {
     let results = describe_configs(cluster, TOPIC_RESOURCE, topics, Some(key)).await?;
     let value = |entries: Vec<DescribeConfigsResourceResult>| {
-        entries.into_iter().next().and_then(|entry| entry.value).map(String::from)
+        entries
+            .into_iter()
+            .next()
+            .and_then(|entry| entry.value)
+            .map(String::from)
     };
-    Ok(results.into_iter().filter_map(|(name, entries)| Some((name, value(entries)?))).collect())
+    Ok(results
+        .into_iter()
+        .filter_map(|(name, entries)| Some((name, value(entries)?)))
+        .collect())
 }
 
 /// Sends DescribeConfigs for the resources `names`, and returns each name with its entries: the setting `key` or all settings, with their synonyms. With one name, an error for it fails the call. With several, the failed ones are left out.
@@ -312,12 +339,15 @@ async fn describe_configs(
         None
     };
     let broker = match broker_id {
-        Some(id) => cluster.connect_to_node(id).await.map_err(|error| match error {
-            ClientError::UnknownNode { .. } => Failure::not_found(format!(
-                "there is no broker with the number {id}; leave out --broker for all settings"
-            )),
-            other => other.into(),
-        })?,
+        Some(id) => cluster
+            .connect_to_node(id)
+            .await
+            .map_err(|error| match error {
+                ClientError::UnknownNode { .. } => Failure::not_found(format!(
+                    "there is no broker with the number {id}; leave out --broker for all settings"
+                )),
+                other => other.into(),
+            })?,
         None => cluster.connect_to_any().await?,
     };
 
@@ -399,14 +429,27 @@ fn format_definition(key: &ConfigKey) -> String {
     let mut lines = vec![
         format!("{} ({} setting)", key.name, key.scope.name()),
         format!("  {}", key.doc),
-        format!("  type         {}: {}", key.value_type.name(), key.describe_valid_values()),
-        format!("  default      {}", describe_default(key).as_deref().unwrap_or("none")),
+        format!(
+            "  type         {}: {}",
+            key.value_type.name(),
+            key.describe_valid_values()
+        ),
+        format!(
+            "  default      {}",
+            describe_default(key).as_deref().unwrap_or("none")
+        ),
         format!("  change       {}", describe_update_mode(key)),
         format!("  importance   {}", key.importance.name()),
     ];
 
-    lines.extend(key.environment_variable().map(|variable| format!("  environment  {variable}")));
-    lines.extend(key.differs.map(|difference| format!("  differs      {difference}")));
+    lines.extend(
+        key.environment_variable()
+            .map(|variable| format!("  environment  {variable}")),
+    );
+    lines.extend(
+        key.differs
+            .map(|difference| format!("  differs      {difference}")),
+    );
     lines.push(String::new());
     lines.join("\n")
 }

@@ -51,7 +51,11 @@ pub(crate) async fn run(args: &ConsumeArgs) -> Result<(), Failure> {
     let isolation = isolation_level(args)?;
     let decoder = Decoder::new(&args.connection, &args.decode)?;
     let cluster = connect(&args.connection).await?;
-    let consumer_options = ConsumerOptions { reset, isolation, ..ConsumerOptions::default() };
+    let consumer_options = ConsumerOptions {
+        reset,
+        isolation,
+        ..ConsumerOptions::default()
+    };
     let topics = select::resolve_topics(&cluster, args).await?;
 
     let mut printer = RecordPrinter::new(args, decoder, &topics);
@@ -175,7 +179,9 @@ impl AnyConsumer {
         &mut self,
         next_offsets: BTreeMap<TopicPartition, Offset>,
     ) -> Result<(), ClientError> {
-        let AnyConsumer::GroupMember(member) = self else { return Ok(()) };
+        let AnyConsumer::GroupMember(member) = self else {
+            return Ok(());
+        };
         for (topic_partition, offset) in next_offsets {
             member.seek(&topic_partition, offset);
         }
@@ -213,7 +219,11 @@ async fn assigned_consumer(
     };
     let mut consumer = Consumer::new(cluster, options);
     consumer
-        .assign(topic_partitions.into_iter().map(|topic_partition| (topic_partition, start)))
+        .assign(
+            topic_partitions
+                .into_iter()
+                .map(|topic_partition| (topic_partition, start)),
+        )
         .await?;
     Ok(consumer)
 }
@@ -235,12 +245,13 @@ async fn consumer_at_offset(
         eprintln!("offset {offset} is past the last record; for a time, use --from @{offset}");
     }
 
-    let assignment = topic_partitions.iter().zip(starts.into_iter().zip(ends)).map(
-        |(topic_partition, (start, end))| {
+    let assignment = topic_partitions
+        .iter()
+        .zip(starts.into_iter().zip(ends))
+        .map(|(topic_partition, (start, end))| {
             let clamped = offset.min(end.unwrap_or(i64::MAX)).max(start.unwrap_or(0));
             (topic_partition.clone(), OffsetSpec::Exact(Offset(clamped)))
-        },
-    );
+        });
     let mut consumer = Consumer::new(cluster, options);
     consumer.assign(assignment).await?;
     Ok(consumer)
@@ -303,7 +314,9 @@ impl<'a> RecordPrinter<'a> {
             next_offsets
                 .extend(last_read.map(|record| (topic_partition(record), record.offset.next())));
             if let Some(unprinted) = unread.next() {
-                next_offsets.entry(topic_partition(unprinted)).or_insert(unprinted.offset);
+                next_offsets
+                    .entry(topic_partition(unprinted))
+                    .or_insert(unprinted.offset);
             }
         }
 
@@ -321,8 +334,10 @@ impl<'a> RecordPrinter<'a> {
         record: &ConsumedRecord,
         decoded: DecodedRecord,
     ) -> std::io::Result<()> {
-        let mut out =
-            crate::output::EscapingWriter { inner: &mut self.out, is_terminal: self.is_terminal };
+        let mut out = crate::output::EscapingWriter {
+            inner: &mut self.out,
+            is_terminal: self.is_terminal,
+        };
         if let Some(format) = &self.args.format {
             return format.write(record, &decoded.apply_to(record), &mut out);
         }

@@ -35,9 +35,9 @@ impl From<ClientSettingsError> for Failure {
     fn from(error: ClientSettingsError) -> Failure {
         match error {
             ClientSettingsError::File(reason) => Failure::usage(reason),
-            ClientSettingsError::NoPassword(user) => {
-                Failure::usage(format!("the user '{user}' needs a password; set WALSER_PASSWORD"))
-            }
+            ClientSettingsError::NoPassword(user) => Failure::usage(format!(
+                "the user '{user}' needs a password; set WALSER_PASSWORD"
+            )),
             ClientSettingsError::Tls(error) => error.into(),
         }
     }
@@ -45,7 +45,9 @@ impl From<ClientSettingsError> for Failure {
 
 /// Returns an `Env` whose connections authenticate as a cluster node, with the certificate `--cert`. Without `--ca`, it trusts the `ca.pem` beside that file. Returns `None` without `--cert`, or with `--user`.
 pub(crate) fn node_certificate_env(credentials: &Credentials) -> Result<Option<Env>, Failure> {
-    let (Some(cert), None) = (&credentials.cert, &credentials.user) else { return Ok(None) };
+    let (Some(cert), None) = (&credentials.cert, &credentials.user) else {
+        return Ok(None);
+    };
     let env = Env::system();
     let sibling_ca = Some(cert.with_file_name("ca.pem")).filter(|path| env.disk.exists(path));
     let store = |path: PathBuf| KeyStoreSource::File(path, Secret::default());
@@ -60,7 +62,10 @@ pub(crate) fn node_certificate_env(credentials: &Credentials) -> Result<Option<E
 
 /// The password in the environment. There is no option for it, because other users can see a command line.
 pub(crate) fn password_from_env() -> Option<Secret> {
-    std::env::var("WALSER_PASSWORD").ok().filter(|password| !password.is_empty()).map(Secret::new)
+    std::env::var("WALSER_PASSWORD")
+        .ok()
+        .filter(|password| !password.is_empty())
+        .map(Secret::new)
 }
 
 /// The settings in `--command-config`.

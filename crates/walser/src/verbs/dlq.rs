@@ -34,8 +34,13 @@ pub(crate) async fn run(verb: DlqVerb) -> Result<(), Failure> {
         DlqVerb::List(args) => list(&args).await,
         DlqVerb::Show(args) => show(&args).await,
         DlqVerb::Redrive(args) => {
-            settle::run(&args.settle, SettleAction::Redrive { target_topic: args.to.as_deref() })
-                .await
+            settle::run(
+                &args.settle,
+                SettleAction::Redrive {
+                    target_topic: args.to.as_deref(),
+                },
+            )
+            .await
         }
         DlqVerb::Discard(args) => settle::run(&args, SettleAction::Discard).await,
     }
@@ -53,14 +58,24 @@ async fn list(args: &ListDeadLettersArgs) -> Result<(), Failure> {
 
     let mut rows = Rows::new(&["topic", "group", "source", "letters", "oldest", "newest"]);
     for topic in topics {
-        let target = TopicSelector { topic, partition: None };
+        let target = TopicSelector {
+            topic,
+            partition: None,
+        };
         let mut dead_letters =
             DeadLetterReader::open(&cluster, &node, &target, &args.letters).await?;
         let mut counts = BTreeMap::new();
-        while let Some(DeadLetter { group, source, record, .. }) = dead_letters.next().await? {
+        while let Some(DeadLetter {
+            group,
+            source,
+            record,
+            ..
+        }) = dead_letters.next().await?
+        {
             let timestamp = record.timestamp;
-            let (count, oldest, newest) =
-                counts.entry((group, source.topic)).or_insert((0_u64, timestamp, timestamp));
+            let (count, oldest, newest) = counts
+                .entry((group, source.topic))
+                .or_insert((0_u64, timestamp, timestamp));
             *count += 1;
             *oldest = timestamp.min(*oldest);
             *newest = timestamp.max(*newest);
@@ -71,7 +86,14 @@ async fn list(args: &ListDeadLettersArgs) -> Result<(), Failure> {
         let is_listed =
             !args.topics.is_empty() || !dead_letters.unfiltered.treats_expired_as_settled;
         if counts.is_empty() && is_listed {
-            rows.push([topic(), Value::Null, Value::Null, json!(0), Value::Null, Value::Null]);
+            rows.push([
+                topic(),
+                Value::Null,
+                Value::Null,
+                json!(0),
+                Value::Null,
+                Value::Null,
+            ]);
         }
 
         for ((group, source), (count, oldest, newest)) in counts {
@@ -100,7 +122,10 @@ async fn dead_letter_topics(cluster: &Cluster, node: &NodeClient) -> Result<Vec<
     let mut denied_count = 0;
     for topic in admin.list_topics().await? {
         let resource = ConfigResource::topic(&*topic.name);
-        let settings = match admin.describe_configs(&resource, Some(&[DLQ_ENABLE_KEY])).await {
+        let settings = match admin
+            .describe_configs(&resource, Some(&[DLQ_ENABLE_KEY]))
+            .await
+        {
             Err(error) if error.code() == Some(ErrorCode::TopicAuthorizationFailed) => {
                 denied_count += 1;
                 continue;
@@ -142,10 +167,15 @@ async fn show(args: &ShowDeadLettersArgs) -> Result<(), Failure> {
     ]);
 
     for _ in 0..args.max {
-        let Some(dead_letter) = dead_letters.next().await? else { break };
+        let Some(dead_letter) = dead_letters.next().await? else {
+            break;
+        };
         let original = originals.find(&dead_letter).await?;
         if args.connection.output == OutputFormat::Json {
-            output::print(&format!("{}\n", dead_letter_json(&dead_letter, original.as_ref())))?;
+            output::print(&format!(
+                "{}\n",
+                dead_letter_json(&dead_letter, original.as_ref())
+            ))?;
             continue;
         }
 
@@ -154,12 +184,17 @@ async fn show(args: &ShowDeadLettersArgs) -> Result<(), Failure> {
             json!(dead_letter.record.offset.0),
             time_json(dead_letter.record.timestamp),
             json!(dead_letter.group),
-            json!(format!("{}@{}", dead_letter.source, dead_letter.source_offset)),
+            json!(format!(
+                "{}@{}",
+                dead_letter.source, dead_letter.source_offset
+            )),
             json!(dead_letter.delivery_count),
-            original.as_ref().map_or(Value::Null, |record| preview_bytes(record.key.as_ref())),
             original
                 .as_ref()
-                .map_or(json!("(deleted)"), |record| preview_bytes(record.value.as_ref())),
+                .map_or(Value::Null, |record| preview_bytes(record.key.as_ref())),
+            original.as_ref().map_or(json!("(deleted)"), |record| {
+                preview_bytes(record.value.as_ref())
+            }),
             json!(dead_letter.reason),
         ]);
     }
@@ -171,7 +206,10 @@ async fn show(args: &ShowDeadLettersArgs) -> Result<(), Failure> {
     }
 
     if dead_letters.next().await?.is_some() {
-        eprintln!("there are more than {} dead letters; raise --max to see them", args.max);
+        eprintln!(
+            "there are more than {} dead letters; raise --max to see them",
+            args.max
+        );
     }
     Ok(())
 }
@@ -182,8 +220,10 @@ fn dead_letter_json(dead_letter: &DeadLetter, original: Option<&ConsumedRecord>)
         let mut object = Map::new();
         record_json::insert_bytes(&mut object, "key", record.key.as_deref());
         record_json::insert_bytes(&mut object, "value", record.value.as_deref());
-        let headers =
-            record.headers.iter().map(|header| (header.name.as_str(), header.value.as_deref()));
+        let headers = record
+            .headers
+            .iter()
+            .map(|header| (header.name.as_str(), header.value.as_deref()));
         object.insert("headers".to_owned(), record_json::headers_json(headers));
         object
     });
@@ -203,16 +243,28 @@ fn dead_letter_json(dead_letter: &DeadLetter, original: Option<&ConsumedRecord>)
 }
 
 fn time_json(timestamp: Timestamp) -> Value {
-    json!(jiff::Timestamp::from_millisecond(timestamp.0).ok().map(|time| format!("{time:.0}")))
+    json!(
+        jiff::Timestamp::from_millisecond(timestamp.0)
+            .ok()
+            .map(|time| format!("{time:.0}"))
+    )
 }
 
 /// The beginning of a key or a value, safe to print on a terminal.
 pub(super) fn preview_bytes(bytes: Option<&Bytes>) -> Value {
-    let Some(bytes) = bytes else { return Value::Null };
+    let Some(bytes) = bytes else {
+        return Value::Null;
+    };
     let text = String::from_utf8_lossy(bytes);
-    let mut chars = text.chars().map(|char| if char.is_control() { '.' } else { char });
+    let mut chars = text
+        .chars()
+        .map(|char| if char.is_control() { '.' } else { char });
     let beginning: String = chars.by_ref().take(PREVIEW_CHARS).collect();
-    json!(if chars.next().is_some() { beginning + "..." } else { beginning })
+    json!(if chars.next().is_some() {
+        beginning + "..."
+    } else {
+        beginning
+    })
 }
 
 /// The topics that get dead letters from AMQP's dead-letter exchanges. Empty for another broker, which does not

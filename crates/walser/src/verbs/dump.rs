@@ -29,7 +29,10 @@ pub(crate) fn run(args: &DumpArgs) -> Result<(), Failure> {
     let mut buffer = BufWriter::new(std::io::stdout().lock());
     let is_terminal = std::io::IsTerminal::is_terminal(buffer.get_ref());
 
-    let mut out = crate::output::EscapingWriter { inner: &mut buffer, is_terminal };
+    let mut out = crate::output::EscapingWriter {
+        inner: &mut buffer,
+        is_terminal,
+    };
     let mut damaged_count = 0;
     for entry in entries {
         damaged_count += usize::from(entry.is_damage());
@@ -48,7 +51,10 @@ pub(crate) fn run(args: &DumpArgs) -> Result<(), Failure> {
     out.flush()?;
     match damaged_count {
         0 => Ok(()),
-        _ => Err(Failure::failed(format!("{} is damaged, see above", args.file.display()))),
+        _ => Err(Failure::failed(format!(
+            "{} is damaged, see above",
+            args.file.display()
+        ))),
     }
 }
 
@@ -90,7 +96,11 @@ fn entry_json(entry: &DumpEntry) -> Value {
             })).collect::<Vec<_>>(),
         }),
         DumpEntry::Epoch { epoch, start } => json!({ "epoch": epoch.0, "start_offset": start.0 }),
-        DumpEntry::Partition { topic, partition, offset } => {
+        DumpEntry::Partition {
+            topic,
+            partition,
+            offset,
+        } => {
             json!({ "topic": topic, "partition": partition, "offset": offset.0 })
         }
         DumpEntry::Line(line) => json!({ "line": line }),
@@ -140,15 +150,19 @@ fn print_records(
     let mut bytes = vec![0; entry.header.size_in_bytes()];
     file.read_exact_at(&mut bytes, entry.position)?;
     let batch = Batch::parse(&bytes).map_err(|error| unreadable(&error))?;
-    let record_bytes =
-        batch.uncompressed_records(DECOMPRESSED_BYTES_MAX).map_err(|error| unreadable(&error))?;
+    let record_bytes = batch
+        .uncompressed_records(DECOMPRESSED_BYTES_MAX)
+        .map_err(|error| unreadable(&error))?;
 
     for record in batch.records(&record_bytes) {
         let record = record.map_err(|error| unreadable(&error))?;
         let offset = batch.header.base_offset.0 + i64::from(record.offset_delta);
         let mut object = Map::new();
         object.insert("offset".to_owned(), json!(offset));
-        object.insert("timestamp".to_owned(), json!(record.timestamp(&batch.header).0));
+        object.insert(
+            "timestamp".to_owned(),
+            json!(record.timestamp(&batch.header).0),
+        );
         record_json::insert_bytes(&mut object, "key", record.key);
         record_json::insert_bytes(&mut object, "value", record.value);
 
@@ -158,7 +172,11 @@ fn print_records(
             .collect();
         let headers = headers.iter().map(|(name, value)| (name.as_str(), *value));
         object.insert("headers".to_owned(), record_json::headers_json(headers));
-        let indent = if args.output == OutputFormat::Table { "  " } else { "" };
+        let indent = if args.output == OutputFormat::Table {
+            "  "
+        } else {
+            ""
+        };
         writeln!(out, "{indent}{}", Value::Object(object))?;
     }
     Ok(())

@@ -27,7 +27,10 @@ const UPLOAD_BYTES_MAX: u64 = 512 << 20;
 #[env::boxed(?Send)]
 pub(crate) async fn run(args: &ExportArgs) -> Result<(), Failure> {
     let format = output_format(args)?;
-    let url = args.to.to_str().filter(|target| super::backup::is_url(target));
+    let url = args
+        .to
+        .to_str()
+        .filter(|target| super::backup::is_url(target));
     if url.is_some_and(|url| !url.to_ascii_lowercase().starts_with("s3://"))
         || (url.is_some() && args.file_size > UPLOAD_BYTES_MAX)
     {
@@ -36,7 +39,9 @@ pub(crate) async fn run(args: &ExportArgs) -> Result<(), Failure> {
         ));
     }
 
-    let bucket = url.map(|url| super::backup::open_bucket(url, &args.bucket)).transpose()?;
+    let bucket = url
+        .map(|url| super::backup::open_bucket(url, &args.bucket))
+        .transpose()?;
     if let Some(bucket) = bucket.clone() {
         env::spawn(async move {
             super::backup::warn_of_retries::<()>(&bucket, &backup::Progress::default()).await;
@@ -86,12 +91,22 @@ pub(crate) async fn run(args: &ExportArgs) -> Result<(), Failure> {
     let mut bar = None;
     let mut show_progress = |progress: &Progress| {
         let total = progress.offsets_total;
-        let position = if total.is_some() { progress.offsets } else { progress.records };
-        bar.get_or_insert_with(|| output::record_progress_bar(total)).set_position(position);
+        let position = if total.is_some() {
+            progress.offsets
+        } else {
+            progress.records
+        };
+        bar.get_or_insert_with(|| output::record_progress_bar(total))
+            .set_position(position);
     };
-    let result =
-        Box::pin(export::run(&cluster, &options, &registry, signals.recv(), &mut show_progress))
-            .await;
+    let result = Box::pin(export::run(
+        &cluster,
+        &options,
+        &registry,
+        signals.recv(),
+        &mut show_progress,
+    ))
+    .await;
     if let Some(bar) = bar {
         bar.finish_and_clear();
     }
@@ -102,9 +117,10 @@ pub(crate) async fn run(args: &ExportArgs) -> Result<(), Failure> {
 
     // The user knows the bucket's URL, and not the temporary directory.
     let describe_error = |error: &ExportError| match url {
-        Some(url) => error
-            .to_string()
-            .replace(&*options.output_root.to_string_lossy(), url.trim_end_matches('/')),
+        Some(url) => error.to_string().replace(
+            &*options.output_root.to_string_lossy(),
+            url.trim_end_matches('/'),
+        ),
         None => error.to_string(),
     };
 
@@ -119,7 +135,9 @@ pub(crate) async fn run(args: &ExportArgs) -> Result<(), Failure> {
 
     print_summary(args, &totals, &registry.cache)?;
     if totals.was_stopped && !args.follow {
-        Err(Failure::failed("stopped before the end; run the command again to continue"))
+        Err(Failure::failed(
+            "stopped before the end; run the command again to continue",
+        ))
     } else {
         Ok(())
     }
@@ -130,7 +148,9 @@ fn output_format(args: &ExportArgs) -> Result<Format, Failure> {
     Ok(match (args.format, args.compression) {
         (FileFormat::Ndjson, None | Some(FileCompression::None)) => Format::Ndjson,
         (FileFormat::Ndjson, Some(_)) => {
-            return Err(Failure::usage("only Parquet files are compressed; omit --compression"));
+            return Err(Failure::usage(
+                "only Parquet files are compressed; omit --compression",
+            ));
         }
         (FileFormat::Parquet, Some(FileCompression::None)) => Format::Parquet(Compression::None),
         (FileFormat::Parquet, Some(FileCompression::Zstd)) => Format::Parquet(Compression::Zstd),
@@ -146,9 +166,20 @@ fn print_summary(
     totals: &Progress,
     schemas: &SchemaCache,
 ) -> Result<(), Failure> {
-    let Progress { records, files, bytes, undecoded, skipped, .. } = *totals;
+    let Progress {
+        records,
+        files,
+        bytes,
+        undecoded,
+        skipped,
+        ..
+    } = *totals;
     let with_noun = |count, noun| {
-        format!("{} {noun}{}", format_count(count), if count == 1 { "" } else { "s" })
+        format!(
+            "{} {noun}{}",
+            format_count(count),
+            if count == 1 { "" } else { "s" }
+        )
     };
     if totals.was_continued && !matches!(args.from, Position::Start) {
         eprintln!(
@@ -182,7 +213,11 @@ fn print_summary(
         "undecoded": undecoded,
         "skipped_offsets": skipped,
     });
-    Ok(output::print_json_or_text(args.connection.output, &value, &text)?)
+    Ok(output::print_json_or_text(
+        args.connection.output,
+        &value,
+        &text,
+    )?)
 }
 
 /// Gives the export its schemas from a schema registry.
@@ -201,7 +236,10 @@ impl SchemaSource for ExportSchemas {
             // `Failed` includes a registry that has no leader at the moment.
             let is_retriable =
                 matches!(failure.kind, FailureKind::Unreachable | FailureKind::Failed);
-            RegistryError { message: failure.messages.join("; "), is_retriable }
+            RegistryError {
+                message: failure.messages.join("; "),
+                is_retriable,
+            }
         })
     }
 
@@ -209,9 +247,15 @@ impl SchemaSource for ExportSchemas {
     async fn is_of_topic(&self, id: i32) -> bool {
         // The subjects of a topic are TOPIC-key, TOPIC-value, and TOPIC-NAME for the name of a record.
         let is_value_subject = |subject: &String| {
-            let rest = subject.strip_prefix(&self.topic).and_then(|rest| rest.strip_prefix('-'));
+            let rest = subject
+                .strip_prefix(&self.topic)
+                .and_then(|rest| rest.strip_prefix('-'));
             rest.is_some_and(|suffix| suffix != "key" && !suffix.contains('-'))
         };
-        self.cache.subjects_using(id).await.iter().any(is_value_subject)
+        self.cache
+            .subjects_using(id)
+            .await
+            .iter()
+            .any(is_value_subject)
     }
 }

@@ -95,7 +95,10 @@ fn format_group(group: &GroupDescription, members: &Rows, offsets: &Rows) -> Str
         group.kind.name()
     );
     if !group.protocol.is_empty() {
-        text.push_str(&format!("protocol  {}\n", output::escape_control_chars(&group.protocol)));
+        text.push_str(&format!(
+            "protocol  {}\n",
+            output::escape_control_chars(&group.protocol)
+        ));
     }
     if !members.is_empty() {
         text.push_str(&format!("\n{}", members.to_table()));
@@ -128,7 +131,14 @@ async fn describe_group(
 fn member_rows(group: &GroupDescription) -> Rows {
     let has_tasks = group.kind == GroupKind::Streams;
     let mut rows = Rows::new(if has_tasks {
-        &["member", "instance", "client", "host", "active tasks", "standby tasks"]
+        &[
+            "member",
+            "instance",
+            "client",
+            "host",
+            "active tasks",
+            "standby tasks",
+        ]
     } else {
         &["member", "instance", "client", "host", "partitions"]
     });
@@ -163,8 +173,10 @@ async fn offset_rows(
 ) -> Result<Rows, Failure> {
     let mut group_offsets = fetch_group_offsets(admin, &group.id, group.kind).await?;
     offsets::refine_lags(connection, [&mut group_offsets].into_iter()).await;
-    let mut members: BTreeMap<_, Vec<&str>> =
-        group_offsets.keys().map(|topic_partition| (topic_partition, Vec::new())).collect();
+    let mut members: BTreeMap<_, Vec<&str>> = group_offsets
+        .keys()
+        .map(|topic_partition| (topic_partition, Vec::new()))
+        .collect();
     for member in &group.members {
         member.partitions.iter().for_each(|topic_partition| {
             members.entry(topic_partition).or_default().push(&member.id);
@@ -181,22 +193,34 @@ async fn offset_rows(
     for (topic_partition, members) in members {
         // The topic may be deleted while its committed offsets remain.
         let fetch_offset = async |spec| {
-            *list_offsets(admin, std::slice::from_ref(topic_partition), spec).await.ok()?.first()?
+            *list_offsets(admin, std::slice::from_ref(topic_partition), spec)
+                .await
+                .ok()?
+                .first()?
         };
         let end = fetch_offset(OffsetSpec::Latest).await;
-        let start = if end.is_some() { fetch_offset(OffsetSpec::Earliest).await } else { None };
+        let start = if end.is_some() {
+            fetch_offset(OffsetSpec::Earliest).await
+        } else {
+            None
+        };
         let position = group_offsets.get(topic_partition);
         let offset = position.map(|position| position.offset);
         let reported_lag = position.and_then(|position| position.lag);
-        let computed_lag =
-            offset.zip(end).map(|(offset, end)| lag::compute_lag(offset, start, end));
+        let computed_lag = offset
+            .zip(end)
+            .map(|(offset, end)| lag::compute_lag(offset, start, end));
         rows.push([
             json!(*topic_partition.topic),
             json!(topic_partition.partition),
             json!(offset),
             json!(end),
             json!(reported_lag.or(computed_lag)),
-            if is_share_group { json!(members.len()) } else { json!(members.last()) },
+            if is_share_group {
+                json!(members.len())
+            } else {
+                json!(members.last())
+            },
         ]);
     }
     Ok(rows)
@@ -235,7 +259,9 @@ async fn seek(args: &SeekArgs) -> Result<(), Failure> {
 
     let mut rows = Rows::new(&["topic", "partition", "from", "to"]);
     for (topic_partition, offset) in &new_offsets {
-        let old_offset = old_offsets.get(topic_partition).map(|position| position.offset);
+        let old_offset = old_offsets
+            .get(topic_partition)
+            .map(|position| position.offset);
         rows.push([
             json!(*topic_partition.topic),
             json!(topic_partition.partition),
@@ -245,7 +271,9 @@ async fn seek(args: &SeekArgs) -> Result<(), Failure> {
     }
 
     let moves_forward = new_offsets.iter().any(|(topic_partition, offset)| {
-        old_offsets.get(topic_partition).is_some_and(|position| position.offset < offset.0)
+        old_offsets
+            .get(topic_partition)
+            .is_some_and(|position| position.offset < offset.0)
     });
     if moves_forward {
         crate::verbs::backlogs::Backlogs::fetch_for_consumer(
@@ -306,9 +334,12 @@ async fn partitions_to_seek(
             Some(partition) => {
                 let count = topic.partitions.len();
                 let topic = target.topic.clone();
-                return Err(
-                    client::ClientError::UnknownPartition { topic, partition, count }.into()
-                );
+                return Err(client::ClientError::UnknownPartition {
+                    topic,
+                    partition,
+                    count,
+                }
+                .into());
             }
         }
     }
@@ -330,14 +361,20 @@ async fn resolve_new_offsets(
     };
     let offsets_at_time = match time_ms {
         Some(ms) => {
-            list_offsets(admin, topic_partitions, OffsetSpec::At(Timestamp(ms.max(0)))).await?
+            list_offsets(
+                admin,
+                topic_partitions,
+                OffsetSpec::At(Timestamp(ms.max(0))),
+            )
+            .await?
         }
         None => vec![None; topic_partitions.len()],
     };
 
     let mut new_offsets = Vec::new();
-    for (topic_partition, ((start, end), offset_at_time)) in
-        topic_partitions.iter().zip(starts.into_iter().zip(ends).zip(offsets_at_time))
+    for (topic_partition, ((start, end), offset_at_time)) in topic_partitions
+        .iter()
+        .zip(starts.into_iter().zip(ends).zip(offsets_at_time))
     {
         let start = start.unwrap_or(0);
         let end = end.unwrap_or(0);
@@ -377,7 +414,10 @@ async fn delete(args: &DeleteGroupsArgs, consent: LossConsent) -> Result<(), Fai
         crate::verbs::backlogs::Backlogs::fetch_for_consumer(&args.connection, "group", name)
             .await
             .with_messages()
-            .warn_and_confirm("a new group with this name may skip the messages of", consent)?;
+            .warn_and_confirm(
+                "a new group with this name may skip the messages of",
+                consent,
+            )?;
     }
     if super::backlogs::stop_if_dry_run(consent) {
         return Ok(());

@@ -18,8 +18,11 @@ use crate::output::{self, format_count};
 pub(crate) fn run(args: &ImportArgs) -> Result<(), Failure> {
     let env = Env::system();
     crate::descriptors::raise_open_file_limit(/* max_connections */ 0);
-    let new_dir =
-        NewDataDir { path: &args.data_dir, node_id: args.node_id, kind: BuildKind::IMPORT };
+    let new_dir = NewDataDir {
+        path: &args.data_dir,
+        node_id: args.node_id,
+        kind: BuildKind::IMPORT,
+    };
     new_dir.check_unused(&*env.disk)?;
 
     let log_dirs = expand_dir_lists(&*env.disk, &args.from);
@@ -49,14 +52,18 @@ pub(crate) fn run(args: &ImportArgs) -> Result<(), Failure> {
     let mut plan = plan;
     plan.check(&*env.disk, &|bytes| bar.inc(bytes))?;
     if !args.dry_run {
-        let runtime =
-            tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(2)
+            .enable_all()
+            .build()?;
         runtime.block_on(async {
             let dir = new_dir.open(&env, &plan.cluster_id)?;
             kafka_import::copy_partitions(&*env.disk, &dir, &plan, &|bytes| bar.inc(bytes))?;
             let operations =
                 kafka_import::metadata_operations(metadata::NodeId(new_dir.node_id), &plan);
-            new_dir.finish(&env, dir, &plan.cluster_id, operations).await
+            new_dir
+                .finish(&env, dir, &plan.cluster_id, operations)
+                .await
         })?;
     }
 
@@ -80,9 +87,15 @@ impl From<ImportError> for Failure {
 fn expand_dir_lists(disk: &dyn Disk, arguments: &[PathBuf]) -> Vec<PathBuf> {
     let mut dirs = Vec::new();
     for dir in arguments {
-        match dir.to_str().filter(|list| list.contains(',') && !disk.exists(dir)) {
+        match dir
+            .to_str()
+            .filter(|list| list.contains(',') && !disk.exists(dir))
+        {
             Some(list) => {
-                let entries = list.split(',').map(str::trim).filter(|entry| !entry.is_empty());
+                let entries = list
+                    .split(',')
+                    .map(str::trim)
+                    .filter(|entry| !entry.is_empty());
                 dirs.extend(entries.map(PathBuf::from));
             }
             None => dirs.push(dir.clone()),
@@ -114,7 +127,11 @@ fn print_summary(args: &ImportArgs, plan: &ImportPlan) -> Result<(), Failure> {
         }))?);
     }
 
-    let verb = if args.dry_run { "can be imported" } else { "imported" };
+    let verb = if args.dry_run {
+        "can be imported"
+    } else {
+        "imported"
+    };
     let mut text = format!(
         "{verb}   {} topics with {} partitions and {} records, of cluster {}\n",
         format_count(to_u64(plan.topics.len())),
@@ -134,7 +151,9 @@ fn print_summary(args: &ImportArgs, plan: &ImportPlan) -> Result<(), Failure> {
         let program = output::program_name();
         let data_dir = args.data_dir.display();
         let secure_flag = if plan.is_secured { " --secure" } else { "" };
-        text.push_str(&format!("next       {program} start --data-dir {data_dir}{secure_flag}\n"));
+        text.push_str(&format!(
+            "next       {program} start --data-dir {data_dir}{secure_flag}\n"
+        ));
     }
     Ok(output::print(&text)?)
 }

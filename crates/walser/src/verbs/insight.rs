@@ -25,7 +25,10 @@ async fn fetch_view<T: DeserializeOwned>(
     connection: &ConnectionArgs,
     request: InsightRequest,
 ) -> Result<T, Failure> {
-    NodeClient::connect(connection).await?.call_admin_with_wait(request, VIEW_TIMEOUT).await
+    NodeClient::connect(connection)
+        .await?
+        .call_admin_with_wait(request, VIEW_TIMEOUT)
+        .await
 }
 
 /// Prints `view` as JSON or `rows` as a table. Warns if some nodes have not responded, so that the view may be incomplete.
@@ -39,7 +42,11 @@ fn print_view(
         let nodes = Vec::from_iter(missing_nodes.iter().map(i32::to_string)).join(", ");
         eprintln!("warning: the list may be incomplete; nodes that do not answer: {nodes}");
     }
-    Ok(output::print_json_or_text(connection.output, &json!(view), &rows.to_table())?)
+    Ok(output::print_json_or_text(
+        connection.output,
+        &json!(view),
+        &rows.to_table(),
+    )?)
 }
 
 /// Prints one page of a listing. Below a table, it says how to get the next page.
@@ -58,23 +65,35 @@ fn print_page<T: Serialize>(
 
 /// Formats the time since `since_ms`, such as `45s` or `3h`.
 fn format_age(since_ms: Option<i64>, now_ms: i64) -> Value {
-    json!(since_ms.map(|since| match now_ms.saturating_sub(since).max(0) / 1000 {
-        seconds @ ..120 => format!("{seconds}s"),
-        seconds @ ..7_200 => format!("{}m", seconds / 60),
-        seconds @ ..172_800 => format!("{}h", seconds / 3_600),
-        seconds => format!("{}d", seconds / 86_400),
-    }))
+    json!(
+        since_ms.map(|since| match now_ms.saturating_sub(since).max(0) / 1000 {
+            seconds @ ..120 => format!("{seconds}s"),
+            seconds @ ..7_200 => format!("{}m", seconds / 60),
+            seconds @ ..172_800 => format!("{}h", seconds / 3_600),
+            seconds => format!("{}d", seconds / 86_400),
+        })
+    )
 }
 
 /// The value as JSON, or null if it is its type's default, such as 0. A table shows null as a dash.
 fn null_if_default<T: Serialize + Default + PartialEq>(value: &T) -> Value {
-    if *value == T::default() { Value::Null } else { json!(value) }
+    if *value == T::default() {
+        Value::Null
+    } else {
+        json!(value)
+    }
 }
 
 /// Lists a page of the open client connections, or closes one.
 #[env::boxed(?Send)]
 pub(crate) async fn run_connection(verb: ConnectionVerb) -> Result<(), Failure> {
-    let ListConnectionsArgs { text, protocol, of_user: user, busiest, page } = match verb {
+    let ListConnectionsArgs {
+        text,
+        protocol,
+        of_user: user,
+        busiest,
+        page,
+    } = match verb {
         ConnectionVerb::List(args) => args,
         ConnectionVerb::Close(args) => {
             fetch_view::<()>(&args.connection, InsightRequest::Close(args.id)).await?;
@@ -102,9 +121,11 @@ pub(crate) async fn run_connection(verb: ConnectionVerb) -> Result<(), Failure> 
     ]);
 
     for open_connection in &listing.items {
-        let [received, sent] =
-            [open_connection.bytes_in_per_second, open_connection.bytes_out_per_second]
-                .map(|rate| json!(output::format_size(rate)));
+        let [received, sent] = [
+            open_connection.bytes_in_per_second,
+            open_connection.bytes_out_per_second,
+        ]
+        .map(|rate| json!(output::format_size(rate)));
         let age_cell = format_age(Some(open_connection.since), listing.as_of);
         rows.push([
             json!(open_connection.id),
@@ -126,10 +147,21 @@ pub(crate) async fn run_connection(verb: ConnectionVerb) -> Result<(), Failure> 
 /// consumer instead.
 #[env::boxed(?Send)]
 pub(crate) async fn run_backlog(args: BacklogArgs) -> Result<(), Failure> {
-    let BacklogArgs { text, kind, topic, peek, page } = args;
+    let BacklogArgs {
+        text,
+        kind,
+        topic,
+        peek,
+        page,
+    } = args;
     if let Some(consumer) = peek {
         return peek_backlog(
-            peek::ViewQuery { reader: consumer, kind, topic, limit: Some(page.max) },
+            peek::ViewQuery {
+                reader: consumer,
+                kind,
+                topic,
+                limit: Some(page.max),
+            },
             &page.connection,
         )
         .await;
@@ -189,7 +221,11 @@ pub(crate) async fn run_backlog(args: BacklogArgs) -> Result<(), Failure> {
         );
     }
 
-    for item in listing.items.iter().filter(|backlog| backlog.behind_transaction) {
+    for item in listing
+        .items
+        .iter()
+        .filter(|backlog| backlog.behind_transaction)
+    {
         let [consumer, topic] = [&item.reader, item.topic.as_deref().unwrap_or_default()]
             .map(output::escape_control_chars);
         eprintln!("warning: '{consumer}' may wait for a transaction that is open in {topic}");
@@ -236,9 +272,23 @@ async fn peek_backlog(query: peek::ViewQuery, connection: &ConnectionArgs) -> Re
 /// Prints which topics, queues and subscribers would get a message, and why. Sends no message.
 #[env::boxed(?Send)]
 pub(crate) async fn run_route(args: RouteArgs) -> Result<(), Failure> {
-    let RouteArgs { to, protocol, exchange, key, header, vhost, connection } = args;
-    let query =
-        Question { protocol, to, exchange, key, vhost, headers: header.into_iter().collect() };
+    let RouteArgs {
+        to,
+        protocol,
+        exchange,
+        key,
+        header,
+        vhost,
+        connection,
+    } = args;
+    let query = Question {
+        protocol,
+        to,
+        exchange,
+        key,
+        vhost,
+        headers: header.into_iter().collect(),
+    };
     let listing: Listing<RouteStep> = fetch_view(&connection, InsightRequest::Route(query)).await?;
     let mut rows = Rows::new(&["kind", "name", "gets it", "why"]);
     for step in &listing.items {
@@ -256,17 +306,24 @@ pub(crate) async fn run_route(args: RouteArgs) -> Result<(), Failure> {
 #[env::boxed(?Send)]
 pub(super) async fn list_drops(args: DropsArgs) -> Result<(), Failure> {
     let DropsArgs { text, page } = args;
-    let query =
-        drops::ViewQuery { q: text.unwrap_or_default(), offset: page.skip, limit: Some(page.max) };
+    let query = drops::ViewQuery {
+        q: text.unwrap_or_default(),
+        offset: page.skip,
+        limit: Some(page.max),
+    };
     let listing: Listing<drops::Dropped> =
         fetch_view(&page.connection, InsightRequest::Drops(query)).await?;
-    let mut rows =
-        Rows::new(&["age", "protocol", "reason", "count", "topic", "user", "client", "detail"]);
+    let mut rows = Rows::new(&[
+        "age", "protocol", "reason", "count", "topic", "user", "client", "detail",
+    ]);
 
     for dropped in &listing.items {
-        let location = dropped.partition.zip(dropped.offsets).map(|(partition, [first, last])| {
-            format!("partition {partition}, offsets {first} to {last}")
-        });
+        let location = dropped
+            .partition
+            .zip(dropped.offsets)
+            .map(|(partition, [first, last])| {
+                format!("partition {partition}, offsets {first} to {last}")
+            });
         let age_cell = format_age(Some(dropped.time), listing.as_of);
         let detail = null_if_default(location.as_ref().unwrap_or(&dropped.detail));
         rows.push([
@@ -287,13 +344,19 @@ pub(super) async fn list_drops(args: DropsArgs) -> Result<(), Failure> {
 #[env::boxed(?Send)]
 pub(super) async fn trace_current_state(args: &TraceMessageArgs) -> Result<(), Failure> {
     let connection = &args.span.connection;
-    let query = trace::ViewQuery { id: args.id.clone(), topic: args.topic.clone() };
+    let query = trace::ViewQuery {
+        id: args.id.clone(),
+        topic: args.topic.clone(),
+    };
     let search: trace::Trace = fetch_view(connection, InsightRequest::Trace(query)).await?;
     if !search.complete && search.items.is_empty() {
         let mut failure = Failure::failed("the search is incomplete, so the message may be stored");
-        failure
-            .messages
-            .extend(search.missing_nodes.iter().map(|node| format!("node {node} does not answer")));
+        failure.messages.extend(
+            search
+                .missing_nodes
+                .iter()
+                .map(|node| format!("node {node} does not answer")),
+        );
         failure.messages.push("a partition has no leader, or the time ran out; see 'walser cluster status', or narrow the search with --topic".to_owned());
         return Err(failure);
     }
@@ -333,7 +396,10 @@ pub(super) async fn trace_current_state(args: &TraceMessageArgs) -> Result<(), F
             .and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok())
             .map(|time| format!("{time:.3}"));
         let detail = Vec::from_iter(
-            time.as_deref().into_iter().chain([&*event.detail]).filter(|part| !part.is_empty()),
+            time.as_deref()
+                .into_iter()
+                .chain([&*event.detail])
+                .filter(|part| !part.is_empty()),
         )
         .join("; ");
         rows.push([

@@ -30,7 +30,11 @@ impl MemberMarker {
         let normalized = PathBuf::from_iter(data_dir.components());
         let path_hash = records::crc::crc32c_parts(&[normalized.as_os_str().as_encoded_bytes()]);
         let path = state_dir.join(format!("walser/members/{path_hash:08x}"));
-        Some(MemberMarker { env: env.clone(), path, data_dir })
+        Some(MemberMarker {
+            env: env.clone(),
+            path,
+            data_dir,
+        })
     }
 
     /// Rejects a start that would bootstrap a new cluster in an empty data directory, if the marker file shows that the directory has belonged to a cluster of several nodes. That means a lost disk, and the node would form a second cluster.

@@ -40,8 +40,13 @@ async fn find(args: &FindMessagesArgs) -> Result<(), Failure> {
     let is_match = |record: &ConsumedRecord| {
         let has_header =
             |name, expected: &str| header_values(record, name).any(|value| value == expected);
-        args.key.as_ref().is_none_or(|key| has_key(record, key) || has_header(KEY_HEADER, key))
-            && args.tag.as_ref().is_none_or(|tag| has_header(TAG_HEADER, tag))
+        args.key
+            .as_ref()
+            .is_none_or(|key| has_key(record, key) || has_header(KEY_HEADER, key))
+            && args
+                .tag
+                .as_ref()
+                .is_none_or(|tag| has_header(TAG_HEADER, tag))
             && args.id.as_ref().is_none_or(|expected| {
                 [expected, without_checksum(expected)].contains(&&*message_id(record))
             })
@@ -60,14 +65,22 @@ async fn find(args: &FindMessagesArgs) -> Result<(), Failure> {
         }
 
         let record = decoded.apply_to(&record);
-        let key = record.key.as_deref().and_then(|key| str::from_utf8(key).ok());
-        let keys: Vec<_> = key.into_iter().chain(header_values(&record, KEY_HEADER)).collect();
+        let key = record
+            .key
+            .as_deref()
+            .and_then(|key| str::from_utf8(key).ok());
+        let keys: Vec<_> = key
+            .into_iter()
+            .chain(header_values(&record, KEY_HEADER))
+            .collect();
         rows.push([
             json!(record.partition),
             json!(record.offset.0),
             time_json(&record),
             preview_text(&message_id(&record)),
-            header_values(&record, TAG_HEADER).last().map_or(Value::Null, preview_text),
+            header_values(&record, TAG_HEADER)
+                .last()
+                .map_or(Value::Null, preview_text),
             preview_text(&keys.join(" ")),
             preview_bytes(record.value.as_ref()),
         ]);
@@ -85,7 +98,10 @@ async fn trace(args: &TraceMessageArgs) -> Result<(), Failure> {
         return super::insight::trace_current_state(args).await;
     }
 
-    let target = TopicSelector { topic: TRACE_TOPIC.to_owned(), partition: None };
+    let target = TopicSelector {
+        topic: TRACE_TOPIC.to_owned(),
+        partition: None,
+    };
     let term = Some(SearchTerm::Key(args.id.clone().into()));
     let result = search_topic(&target, &args.span, term, TRACE_EVENTS_MAX, |record| {
         has_key(record, &args.id)
@@ -107,16 +123,27 @@ async fn trace(args: &TraceMessageArgs) -> Result<(), Failure> {
         result => result?,
     };
 
-    const COLUMNS: [&str; 8] =
-        ["time", "event", "topic", "partition", "offset", "group", "attempt", "client"];
+    const COLUMNS: [&str; 8] = [
+        "time",
+        "event",
+        "topic",
+        "partition",
+        "offset",
+        "group",
+        "attempt",
+        "client",
+    ];
     let mut rows = Rows::new(&COLUMNS);
     for record in events {
         let event: Value =
             serde_json::from_slice(record.value.as_deref().unwrap_or_default()).unwrap_or_default();
-        rows.push(
-            COLUMNS
-                .map(|name| if name == "time" { time_json(&record) } else { event[name].clone() }),
-        );
+        rows.push(COLUMNS.map(|name| {
+            if name == "time" {
+                time_json(&record)
+            } else {
+                event[name].clone()
+            }
+        }));
     }
     Ok(rows.print(args.span.connection.output)?)
 }
@@ -133,18 +160,26 @@ async fn search_topic(
 ) -> Result<Vec<ConsumedRecord>, Failure> {
     let cluster = connect(&search_range.connection).await?;
     let topic = require_topic(&cluster, &target.topic).await?;
-    let options =
-        ConsumerOptions { isolation: Isolation::ReadCommitted, ..ConsumerOptions::default() };
+    let options = ConsumerOptions {
+        isolation: Isolation::ReadCommitted,
+        ..ConsumerOptions::default()
+    };
     let selected = topic
         .partitions
         .iter()
         .filter(|partition| target.partition.is_none_or(|id| id == partition.id));
-    let topic_partitions: Vec<_> =
-        selected.map(|partition| TopicPartition::new(topic.name.clone(), partition.id)).collect();
+    let topic_partitions: Vec<_> = selected
+        .map(|partition| TopicPartition::new(topic.name.clone(), partition.id))
+        .collect();
     let positions =
         search_range.from.unwrap_or(Position::Start)..search_range.until.unwrap_or(Position::End);
-    let ranges =
-        resolve_ranges(&cluster, Isolation::ReadCommitted, &topic_partitions, positions).await?;
+    let ranges = resolve_ranges(
+        &cluster,
+        Isolation::ReadCommitted,
+        &topic_partitions,
+        positions,
+    )
+    .await?;
     let index_hits = match term {
         Some(term) => {
             indexed::search_index(&search_range.connection, &ranges, term, max, &is_match).await
@@ -181,7 +216,10 @@ async fn search_topic(
 
 /// The values of the record's headers with this name, as far as they are UTF-8.
 fn header_values<'a>(record: &'a ConsumedRecord, name: &'a str) -> impl Iterator<Item = &'a str> {
-    let headers = record.headers.iter().filter(move |header| header.name == name);
+    let headers = record
+        .headers
+        .iter()
+        .filter(move |header| header.name == name);
     headers.filter_map(|header| str::from_utf8(header.value.as_deref()?).ok())
 }
 
@@ -191,18 +229,28 @@ fn has_key(record: &ConsumedRecord, key: &str) -> bool {
 
 /// The message id of a record: the one in its headers, or else the one that is derived from its partition, offset and time.
 fn message_id(record: &ConsumedRecord) -> String {
-    let derived =
-        || derived_id(&record.topic, record.partition, record.offset.0, record.timestamp.0);
+    let derived = || {
+        derived_id(
+            &record.topic,
+            record.partition,
+            record.offset.0,
+            record.timestamp.0,
+        )
+    };
     // A copied record has the id of its original in `ORIGINAL_ID_HEADER`.
-    let stored = header_values(record, ID_HEADER)
-        .last()
-        .or_else(|| header_values(record, ORIGINAL_ID_HEADER).last().map(without_checksum));
+    let stored = header_values(record, ID_HEADER).last().or_else(|| {
+        header_values(record, ORIGINAL_ID_HEADER)
+            .last()
+            .map(without_checksum)
+    });
     stored.map_or_else(derived, str::to_owned)
 }
 
 fn time_json(record: &ConsumedRecord) -> Value {
     json!(
-        jiff::Timestamp::from_millisecond(record.timestamp.0).ok().map(|time| format!("{time:.3}"))
+        jiff::Timestamp::from_millisecond(record.timestamp.0)
+            .ok()
+            .map(|time| format!("{time:.3}"))
     )
 }
 
@@ -222,8 +270,10 @@ fn message_document(record: &ConsumedRecord, decoded: DecodedRecord) -> RecordDo
     object.insert("id".to_owned(), json!(message_id(record)));
     record_json::insert_bytes(&mut object, "key", record.key.as_deref());
     record_json::insert_bytes(&mut object, "value", record.value.as_deref());
-    let headers =
-        record.headers.iter().map(|header| (header.name.as_str(), header.value.as_deref()));
+    let headers = record
+        .headers
+        .iter()
+        .map(|header| (header.name.as_str(), header.value.as_deref()));
     object.insert("headers".to_owned(), record_json::headers_json(headers));
     RecordDocument(object, decoded)
 }

@@ -34,12 +34,28 @@ pub(crate) async fn run(verb: MirrorVerb) -> Result<(), Failure> {
         MirrorVerb::Status(args) => {
             let statuses: Vec<Status> =
                 call_mirror_api(&args.connection, MirrorRequest::Status(args.name.clone())).await?;
-            let detail = if args.partitions { Detail::PerPartition } else { Detail::PerTopic };
+            let detail = if args.partitions {
+                Detail::PerPartition
+            } else {
+                Detail::PerTopic
+            };
             let text = Vec::from_iter(statuses.iter().map(|status| format_status(status, detail)))
                 .join("\n");
-            let text = if statuses.is_empty() { "this cluster has no mirror\n" } else { &text };
-            let value = if args.name.is_some() { json!(statuses.first()) } else { json!(statuses) };
-            Ok(output::print_json_or_text(args.connection.output, &value, text)?)
+            let text = if statuses.is_empty() {
+                "this cluster has no mirror\n"
+            } else {
+                &text
+            };
+            let value = if args.name.is_some() {
+                json!(statuses.first())
+            } else {
+                json!(statuses)
+            };
+            Ok(output::print_json_or_text(
+                args.connection.output,
+                &value,
+                text,
+            )?)
         }
         MirrorVerb::Set(args) => {
             let selection =
@@ -73,7 +89,9 @@ pub(crate) async fn run(verb: MirrorVerb) -> Result<(), Failure> {
 
 /// The name of the mirror's source: `--source`, or else the mirror's own name.
 fn source_name(args: &SourceArgs) -> String {
-    args.source.clone().unwrap_or_else(|| args.mirror.name.clone())
+    args.source
+        .clone()
+        .unwrap_or_else(|| args.mirror.name.clone())
 }
 
 /// Applies the command-line options to `current`, the mirror's selection of what to copy. Options that are not given keep their value.
@@ -107,7 +125,13 @@ pub(super) async fn mirror_of_topic(cluster: &Cluster, topic: &str) -> Option<St
         .feature(wire::WALSER)
         .filter(|level| *level >= broker::read::STORED_ISOLATION_FEATURE_LEVEL)?;
     let request = MirrorRequest::Of(topic.to_owned()).encode();
-    admin::decode_response(&node.send_node_request(request, RESPONSE_TIMEOUT).await.ok()?).ok()?
+    admin::decode_response(
+        &node
+            .send_node_request(request, RESPONSE_TIMEOUT)
+            .await
+            .ok()?,
+    )
+    .ok()?
 }
 
 /// Sends a request that changes a mirror, and prints a line such as "paused the mirror NAME". `outcome` is its first word.
@@ -120,7 +144,10 @@ async fn send_change(
     Ok(output::print_json_or_text(
         mirror.connection.output,
         &json!(status),
-        &format!("{outcome} the mirror {}\n", escape_control_chars(&mirror.name)),
+        &format!(
+            "{outcome} the mirror {}\n",
+            escape_control_chars(&mirror.name)
+        ),
     )?)
 }
 
@@ -131,7 +158,10 @@ async fn reverse(args: &ReverseArgs) -> Result<(), Failure> {
     // With `false`, the broker changes nothing, and only reports the offset up to which each partition was copied.
     let copied_ends: Vec<(String, i32, i64)> = call_mirror_api(connection, request(false)).await?;
     let queries = Vec::from_iter(copied_ends.iter().map(|(topic, partition, _)| {
-        (TopicPartition::new(&**topic, *partition), OffsetSpec::Latest)
+        (
+            TopicPartition::new(&**topic, *partition),
+            OffsetSpec::Latest,
+        )
     }));
     let ends = Admin::new(&super::connect(connection).await?)
         .list_offsets(Isolation::ReadUncommitted, &queries)
@@ -148,7 +178,10 @@ async fn reverse(args: &ReverseArgs) -> Result<(), Failure> {
     }
 
     rows.print(connection.output)?;
-    if confirm_change(&args.consent, "Set those records aside, and make these topics read-only?")? {
+    if confirm_change(
+        &args.consent,
+        "Set those records aside, and make these topics read-only?",
+    )? {
         call_mirror_api::<Vec<(String, i32, i64)>>(connection, request(true)).await?;
         if connection.output == OutputFormat::Table {
             output::print(&format!(

@@ -32,10 +32,16 @@ pub(super) struct BuildKind {
 }
 
 impl BuildKind {
-    pub(super) const IMPORT: BuildKind =
-        BuildKind { article: "an", noun: "import", suffix: "importing" };
-    pub(super) const RESTORE: BuildKind =
-        BuildKind { article: "a", noun: "restore", suffix: "restoring" };
+    pub(super) const IMPORT: BuildKind = BuildKind {
+        article: "an",
+        noun: "import",
+        suffix: "importing",
+    };
+    pub(super) const RESTORE: BuildKind = BuildKind {
+        article: "a",
+        noun: "restore",
+        suffix: "restoring",
+    };
 }
 
 fn to_failure(error: impl std::fmt::Display) -> Failure {
@@ -59,7 +65,9 @@ impl NewDataDir<'_> {
 
     /// The absolute path of the data directory, with symbolic links resolved if it exists.
     fn resolved_path(&self) -> std::io::Result<PathBuf> {
-        self.path.canonicalize().or_else(|_| std::path::absolute(self.path))
+        self.path
+            .canonicalize()
+            .or_else(|_| std::path::absolute(self.path))
     }
 
     /// Checks that nothing would be overwritten: the data directory can be created, and no unfinished one is left over from an interrupted import or restore.
@@ -110,8 +118,10 @@ impl NewDataDir<'_> {
     /// The free bytes on the volume of the data directory.
     pub(super) fn free_bytes(&self, disk: &dyn Disk) -> Result<u64, Failure> {
         let data_dir = std::path::absolute(self.path)?;
-        let existing_ancestor =
-            data_dir.ancestors().find(|dir| disk.exists(dir)).unwrap_or(Path::new("/"));
+        let existing_ancestor = data_dir
+            .ancestors()
+            .find(|dir| disk.exists(dir))
+            .unwrap_or(Path::new("/"));
         Ok(disk.space(existing_ancestor)?.available)
     }
 
@@ -141,7 +151,10 @@ impl NewDataDir<'_> {
         .await
         .map_err(to_failure)?;
         let bootstrap = [
-            Operation::Bootstrap { cluster_id: cluster_id.to_owned(), features: BTreeMap::new() },
+            Operation::Bootstrap {
+                cluster_id: cluster_id.to_owned(),
+                features: BTreeMap::new(),
+            },
             Operation::RegisterBroker {
                 previous_epoch: None,
                 directories: Vec::new(),
@@ -175,6 +188,8 @@ impl NewDataDir<'_> {
         // Synced before the rename, so that a crash never leaves an incomplete directory under the final name.
         disk.sync_all(&temporary_dir)?;
         disk.rename(&temporary_dir, &data_dir)?;
-        Ok(data_dir.parent().map_or(Ok(()), |parent| disk.sync_dir(parent))?)
+        Ok(data_dir
+            .parent()
+            .map_or(Ok(()), |parent| disk.sync_dir(parent))?)
     }
 }

@@ -20,9 +20,16 @@ pub(crate) async fn run(verb: OutboxVerb) -> Result<(), Failure> {
         OutboxVerb::Relay(args) => relay(args).await,
         OutboxVerb::Status(args) => status(&args).await,
         OutboxVerb::Retry(args) => {
-            let rows = open_database(&args.shown.outbox).await?.retry(args.all).await?;
+            let rows = open_database(&args.shown.outbox)
+                .await?
+                .retry(args.all)
+                .await?;
             let text = format!("rows that the relay tries again: {rows}\n");
-            Ok(output::print_json_or_text(args.shown.output, &json!({ "rows": rows }), &text)?)
+            Ok(output::print_json_or_text(
+                args.shown.output,
+                &json!({ "rows": rows }),
+                &text,
+            )?)
         }
         OutboxVerb::Discard(args) => discard(args).await,
     }
@@ -48,7 +55,9 @@ fn env_variable(name: &str) -> Option<String> {
 }
 
 fn database_url(args: &OutboxArgs) -> Option<String> {
-    args.url.clone().or_else(|| env_variable("WALSER_OUTBOX_URL"))
+    args.url
+        .clone()
+        .or_else(|| env_variable("WALSER_OUTBOX_URL"))
 }
 
 /// Parses the PostgreSQL URL from the command line or from `WALSER_OUTBOX_URL`.
@@ -72,7 +81,10 @@ fn outbox_table(args: &OutboxArgs) -> Result<OutboxTable, Failure> {
         }
         schema_arg => schema_arg.clone(),
     };
-    Ok(OutboxTable::new(schema.as_deref().unwrap_or("public"), &args.table)?)
+    Ok(OutboxTable::new(
+        schema.as_deref().unwrap_or("public"),
+        &args.table,
+    )?)
 }
 
 async fn open_database(args: &OutboxArgs) -> Result<Database, Failure> {
@@ -90,13 +102,19 @@ async fn init(args: InitArgs) -> Result<(), Failure> {
         kind: args.type_column,
         payload: args.payload_column,
     };
-    let setup = Setup { columns, keeps_rows: args.keep_rows, publishes_existing: args.existing };
+    let setup = Setup {
+        columns,
+        keeps_rows: args.keep_rows,
+        publishes_existing: args.existing,
+    };
     if args.print {
         return Ok(output::print(&table.setup_sql(&setup)?)?);
     }
 
-    let InstalledOutbox { queue, notes } =
-        open_database(&args.shown.outbox).await?.set_up(&setup).await?;
+    let InstalledOutbox { queue, notes } = open_database(&args.shown.outbox)
+        .await?
+        .set_up(&setup)
+        .await?;
     for note in notes {
         eprintln!("note: {}", escape_control_chars(&note));
     }
@@ -116,7 +134,9 @@ async fn relay(args: RelayArgs) -> Result<(), Failure> {
     let is_allowed =
         |character: char| character.is_ascii_alphanumeric() || "._-".contains(character);
     if !args.topic_prefix.chars().all(is_allowed) {
-        return Err(Failure::usage("--topic-prefix takes letters, digits, '.', '_' and '-'"));
+        return Err(Failure::usage(
+            "--topic-prefix takes letters, digits, '.', '_' and '-'",
+        ));
     }
 
     let (broker_env, client) = client_settings(&args.connection, "walser-outbox")?;
@@ -137,19 +157,37 @@ async fn relay(args: RelayArgs) -> Result<(), Failure> {
 /// Prints whether an outbox table has a running relay and its trigger, how many rows wait, and the rows that the broker has rejected. Rows behind a rejected one with the same key are blocked.
 async fn status(args: &StatusArgs) -> Result<(), Failure> {
     let database = open_database(&args.shown.outbox).await?;
-    let Status { has_relay, has_trigger, waiting, lag_seconds, refused, blocked } =
-        database.status().await?;
+    let Status {
+        has_relay,
+        has_trigger,
+        waiting,
+        lag_seconds,
+        refused,
+        blocked,
+    } = database.status().await?;
     let mut rows = Rows::new(&["row", "id", "topic", "key", "reason"]);
-    for RejectedRow { number: row_number, texts: [id, topic, key, reason] } in
-        database.list_rejected(args.limit.into()).await?
+    for RejectedRow {
+        number: row_number,
+        texts: [id, topic, key, reason],
+    } in database.list_rejected(args.limit.into()).await?
     {
-        rows.push([json!(row_number), json!(id), json!(topic), json!(key), json!(reason)]);
+        rows.push([
+            json!(row_number),
+            json!(id),
+            json!(topic),
+            json!(key),
+            json!(reason),
+        ]);
     }
 
     let mut text = format!(
         "relay    {}\ntrigger  {}\nwaiting  {waiting}, the oldest for {lag_seconds:.1} s\nrefused  {refused}, with {blocked} behind them\n",
         if has_relay { "working" } else { "none" },
-        if has_trigger { "on" } else { "missing or off; run 'walser outbox init'" },
+        if has_trigger {
+            "on"
+        } else {
+            "missing or off; run 'walser outbox init'"
+        },
     );
     if !rows.is_empty() {
         text = format!("{text}\n{}", rows.to_table());
@@ -159,13 +197,24 @@ async fn status(args: &StatusArgs) -> Result<(), Failure> {
         "relay": has_relay, "trigger": has_trigger, "waiting": waiting, "lag_seconds": lag_seconds,
         "refused": refused, "blocked": blocked, "rows": rows.to_json(),
     });
-    Ok(output::print_json_or_text(args.shown.output, &value, &text)?)
+    Ok(output::print_json_or_text(
+        args.shown.output,
+        &value,
+        &text,
+    )?)
 }
 
 async fn discard(mut args: DiscardArgs) -> Result<(), Failure> {
     args.row.sort_unstable();
     args.row.dedup();
-    open_database(&args.shown.outbox).await?.discard(&args.row).await?;
+    open_database(&args.shown.outbox)
+        .await?
+        .discard(&args.row)
+        .await?;
     let text = format!("rows that were deleted: {}\n", args.row.len());
-    Ok(output::print_json_or_text(args.shown.output, &json!({ "rows": args.row.len() }), &text)?)
+    Ok(output::print_json_or_text(
+        args.shown.output,
+        &json!({ "rows": args.row.len() }),
+        &text,
+    )?)
 }

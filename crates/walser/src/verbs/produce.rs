@@ -40,7 +40,12 @@ pub(crate) async fn run(args: &ProduceArgs) -> Result<(), Failure> {
     if let Some(file) = &args.follow {
         let start_time = clock.monotonic();
         let (records, bytes) = Box::pin(follow::run(args, file)).await?;
-        return print_summary(args, records, bytes, clock.monotonic().saturating_sub(start_time));
+        return print_summary(
+            args,
+            records,
+            bytes,
+            clock.monotonic().saturating_sub(start_time),
+        );
     }
 
     let mut signals = StopSignals::listen()?;
@@ -118,8 +123,11 @@ async fn send_input(args: &ProduceArgs) -> Result<(), Failure> {
             warnings.trailing_blank_lines = chunk.trailing_blank_lines;
         }
 
-        let to_stop_reason =
-            if chunk.is_io_error { StopReason::ReadFailed } else { StopReason::InvalidInput };
+        let to_stop_reason = if chunk.is_io_error {
+            StopReason::ReadFailed
+        } else {
+            StopReason::InvalidInput
+        };
         stop_reason = stop_reason.or(chunk.failure.map(to_stop_reason));
         // The counting task ends at the first failure, and so does sending.
         if delivery_sender.send(chunk_deliveries).await.is_err() {
@@ -135,15 +143,21 @@ async fn send_input(args: &ProduceArgs) -> Result<(), Failure> {
         .map_err(|error| Failure::failed(format!("counting acknowledgements failed: {error}")))?;
     progress.finish();
     warnings.print();
-    print_summary(args, delivered, bytes, clock.monotonic().saturating_sub(progress.start_time))?;
+    print_summary(
+        args,
+        delivered,
+        bytes,
+        clock.monotonic().saturating_sub(progress.start_time),
+    )?;
     match (delivery_error, stop_reason, flush_result) {
         (Some(error), _, _)
         | (None, Some(StopReason::SendFailed(error)), _)
         | (None, None, Err(error)) => Err(error.into()),
         (None, Some(StopReason::InvalidInput(reason)), _) => Err(invalid_input(&reason, delivered)),
-        (None, Some(StopReason::ReadFailed(reason)), _) => {
-            Err(Failure { kind: FailureKind::Failed, ..invalid_input(&reason, delivered) })
-        }
+        (None, Some(StopReason::ReadFailed(reason)), _) => Err(Failure {
+            kind: FailureKind::Failed,
+            ..invalid_input(&reason, delivered)
+        }),
         (None, None, Ok(())) => Ok(()),
     }
 }
@@ -164,7 +178,11 @@ fn print_summary(
         }))?,
         OutputFormat::Table if !args.quiet => {
             let plural = if delivered == 1 { "" } else { "s" };
-            eprintln!("{} record{plural} sent to {}", format_count(delivered), args.topic);
+            eprintln!(
+                "{} record{plural} sent to {}",
+                format_count(delivered),
+                args.topic
+            );
         }
         OutputFormat::Table => {}
     }
@@ -226,7 +244,10 @@ fn invalid_input(reason: &str, delivered: u64) -> Failure {
         ),
         _ => Failure::new(
             FailureKind::PartlySent,
-            format!("{reason}; the {} records before it were sent", format_count(delivered)),
+            format!(
+                "{reason}; the {} records before it were sent",
+                format_count(delivered)
+            ),
         ),
     }
 }
@@ -256,7 +277,11 @@ impl InputProgress {
     fn new(args: &ProduceArgs, now: Duration) -> InputProgress {
         let is_enabled =
             !args.quiet && std::io::stderr().is_terminal() && !std::io::stdin().is_terminal();
-        InputProgress { start_time: now, is_enabled, bar: None }
+        InputProgress {
+            start_time: now,
+            is_enabled,
+            bar: None,
+        }
     }
 
     /// Shows the bytes and records read so far. The bar appears only after [`PROGRESS_DELAY`], so that short runs show none.
@@ -293,5 +318,8 @@ fn new_bar(len: Option<u64>) -> ProgressBar {
 /// Length of standard input if it is a file.
 fn input_len() -> Option<u64> {
     let file = std::fs::File::from(std::io::stdin().as_fd().try_clone_to_owned().ok()?);
-    file.metadata().ok().filter(std::fs::Metadata::is_file).map(|metadata| metadata.len())
+    file.metadata()
+        .ok()
+        .filter(std::fs::Metadata::is_file)
+        .map(|metadata| metadata.len())
 }

@@ -12,7 +12,12 @@ mod mqtt;
 #[cfg(feature = "nats")]
 pub(super) mod nats;
 mod notify;
-#[cfg(any(feature = "amqp", feature = "mqtt", feature = "nats", feature = "stomp"))]
+#[cfg(any(
+    feature = "amqp",
+    feature = "mqtt",
+    feature = "nats",
+    feature = "stomp"
+))]
 mod subscription;
 
 use clap::Subcommand;

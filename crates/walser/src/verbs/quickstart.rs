@@ -57,7 +57,9 @@ pub(crate) fn run(args: &QuickstartArgs) -> Result<(), Failure> {
                 FailureKind::DataDir
                     if args.data_dir.is_none() && dir == Path::new(DEFAULT_DIR) =>
                 {
-                    output::print(&format!("{DEFAULT_DIR} is not free; using {FALLBACK_DIR}\n"))?;
+                    output::print(&format!(
+                        "{DEFAULT_DIR} is not free; using {FALLBACK_DIR}\n"
+                    ))?;
                     dir = FALLBACK_DIR.into();
                 }
                 _ => return Err(add_start_advice(port, failure)),
@@ -104,7 +106,11 @@ fn run_one_broker(
             start::BUILD_NOTICE,
             start::moved::format_port_warnings(&config, &running)
         ))?;
-        let address = running.kafka_addresses.first().map(ToString::to_string).unwrap_or_default();
+        let address = running
+            .kafka_addresses
+            .first()
+            .map(ToString::to_string)
+            .unwrap_or_default();
         tokio::select! {
             demo_result = demonstrate(&env, &address, args.records) => demo_result?,
             () = signals.recv() => return Ok(running.stop().await?),
@@ -144,10 +150,18 @@ fn quickstart_config(dir: &Path, port: u16) -> Result<BrokerConfig, Failure> {
     let mut settings = Settings::new();
     let mut errors = Vec::new();
     let mut set = |flag: &str, key: &str, value: &str| {
-        errors.extend(settings.set(key, value, Source::Flag(Arc::from(flag))).err());
+        errors.extend(
+            settings
+                .set(key, value, Source::Flag(Arc::from(flag)))
+                .err(),
+        );
     };
     set("--data-dir", "log.dirs", &dir.to_string_lossy());
-    set("--port", "listeners", &format!("PLAINTEXT://127.0.0.1:{port}"));
+    set(
+        "--port",
+        "listeners",
+        &format!("PLAINTEXT://127.0.0.1:{port}"),
+    );
     set("quickstart", "protocols", protocols::PROTOCOLS_SETTING);
 
     // The group has one member, which need not wait for others.
@@ -170,16 +184,25 @@ fn add_start_advice(port: u16, failure: Failure) -> Failure {
         }
         _ => return failure,
     };
-    let messages =
-        failure.messages.into_iter().map(|message| format!("{message}; {advice}")).collect();
-    Failure { messages, ..failure }
+    let messages = failure
+        .messages
+        .into_iter()
+        .map(|message| format!("{message}; {advice}"))
+        .collect();
+    Failure {
+        messages,
+        ..failure
+    }
 }
 
 /// Creates the topic, sends `count` records, reads them back, and prints the speed of both.
 async fn demonstrate(env: &Env, address: &str, count: u64) -> Result<(), Failure> {
     let cluster = Cluster::connect(env, address, ClientOptions::named("walser-quickstart")).await?;
-    let topic =
-        NewTopic { name: TOPIC.to_owned(), partitions: Some(PARTITIONS), ..NewTopic::default() };
+    let topic = NewTopic {
+        name: TOPIC.to_owned(),
+        partitions: Some(PARTITIONS),
+        ..NewTopic::default()
+    };
     let topic_line = match Admin::new(&cluster).create_topic(&topic).await {
         Ok(_) => format!("created topic '{TOPIC}' with {PARTITIONS} partitions"),
         Err(error) if error.code() == Some(ErrorCode::TopicAlreadyExists) => {
@@ -207,7 +230,12 @@ async fn demonstrate(env: &Env, address: &str, count: u64) -> Result<(), Failure
     let start_time = env.clock.monotonic();
     read_back(&cluster, run_id, count).await?;
     let elapsed = env.clock.monotonic().saturating_sub(start_time);
-    output::print(&format_throughput("read", count, elapsed, &format!("through group '{GROUP}'")))?;
+    output::print(&format_throughput(
+        "read",
+        count,
+        elapsed,
+        &format!("through group '{GROUP}'"),
+    ))?;
     Ok(())
 }
 
@@ -219,7 +247,10 @@ async fn send_records(cluster: &Cluster, run_id: u64, count: u64) -> Result<(), 
     for index in 0..count {
         text.clear();
         let _ = write!(text, "{run_id:016x} record {index} of {count} ");
-        text.extend(std::iter::repeat_n('.', VALUE_BYTES.saturating_sub(text.len())));
+        text.extend(std::iter::repeat_n(
+            '.',
+            VALUE_BYTES.saturating_sub(text.len()),
+        ));
         let record = NewRecord::new(TOPIC, Bytes::copy_from_slice(text.as_bytes()))
             .with_key(format!("key-{}", index % 1000));
         let delivery = producer.send(record).await?;

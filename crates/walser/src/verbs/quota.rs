@@ -24,9 +24,14 @@ pub(crate) async fn run(verb: QuotaVerb) -> Result<(), Failure> {
 /// Sets the given quotas of a user, a client id or an IP address, and prints all quotas of that entity. The wildcard names the default
 /// entity.
 async fn set(args: &SetQuotaArgs) -> Result<(), Failure> {
-    let entity_args = [("user", &args.name), ("client-id", &args.client_id), ("ip", &args.ip)];
-    let parts =
-        entity_args.into_iter().filter_map(|(kind, name)| Some((kind, Some(name.as_deref()?))));
+    let entity_args = [
+        ("user", &args.name),
+        ("client-id", &args.client_id),
+        ("ip", &args.ip),
+    ];
+    let parts = entity_args
+        .into_iter()
+        .filter_map(|(kind, name)| Some((kind, Some(name.as_deref()?))));
     let typed_entity = QuotaEntity::from_parts(parts).unwrap_or_default();
     let limits = [
         (QuotaKind::Produce, args.produce),
@@ -36,8 +41,10 @@ async fn set(args: &SetQuotaArgs) -> Result<(), Failure> {
         (QuotaKind::Connections, args.connections),
     ];
 
-    let rates: Vec<_> =
-        limits.into_iter().filter_map(|(kind, limit)| Some((kind, limit?.0))).collect();
+    let rates: Vec<_> = limits
+        .into_iter()
+        .filter_map(|(kind, limit)| Some((kind, limit?.0)))
+        .collect();
     let is_removal = rates.iter().all(|(_, rate)| rate.is_none());
     // Both forms normalize the names, so that `*` means the default entity. Only a new quota is also validated.
     let entity = if is_removal {
@@ -76,7 +83,11 @@ async fn list(
         .filter(|(entity, _)| only_entity.is_none_or(|only_entity| only_entity == *entity))
     {
         for (kind, rate) in rates {
-            let rate = if rate.fract() == 0.0 { json!(*rate as i64) } else { json!(rate) };
+            let rate = if rate.fract() == 0.0 {
+                json!(*rate as i64)
+            } else {
+                json!(rate)
+            };
             rows.push([
                 name_json(&entity.user),
                 name_json(&entity.client),

@@ -47,17 +47,26 @@ pub(super) async fn resolve_ranges(
         admin.list_offsets(isolation, &queries).await
     };
 
-    let log_bounds =
-        list_offsets(Position::Start).await?.into_iter().zip(list_offsets(Position::End).await?);
-    let requested =
-        list_offsets(positions.start).await?.into_iter().zip(list_offsets(positions.end).await?);
-    let ranges = log_bounds.zip(requested).filter_map(|((start, end), (from, until))| {
-        let start = start.offset?;
-        let end = end.offset?;
-        // A time after the last record means the end.
-        let clamp = |offset: Option<Offset>| offset.unwrap_or(end).min(end).max(start);
-        Some((from.topic_partition, clamp(from.offset)..clamp(until.offset)))
-    });
+    let log_bounds = list_offsets(Position::Start)
+        .await?
+        .into_iter()
+        .zip(list_offsets(Position::End).await?);
+    let requested = list_offsets(positions.start)
+        .await?
+        .into_iter()
+        .zip(list_offsets(positions.end).await?);
+    let ranges = log_bounds
+        .zip(requested)
+        .filter_map(|((start, end), (from, until))| {
+            let start = start.offset?;
+            let end = end.offset?;
+            // A time after the last record means the end.
+            let clamp = |offset: Option<Offset>| offset.unwrap_or(end).min(end).max(start);
+            Some((
+                from.topic_partition,
+                clamp(from.offset)..clamp(until.offset),
+            ))
+        });
     Ok(ranges.collect())
 }
 
@@ -70,7 +79,10 @@ pub(super) struct RangeReader {
 
 impl RangeReader {
     pub(super) fn new(cluster: &Cluster, options: ConsumerOptions) -> RangeReader {
-        RangeReader { consumer: Consumer::new(cluster, options), unread: OffsetRanges::new() }
+        RangeReader {
+            consumer: Consumer::new(cluster, options),
+            unread: OffsetRanges::new(),
+        }
     }
 
     /// Reads these ranges from now on, and no others.
@@ -86,7 +98,10 @@ impl RangeReader {
 
     /// How many offsets are left.
     pub(super) fn remaining_offsets(&self) -> u64 {
-        self.unread.values().map(|range| (range.end - range.start).unsigned_abs()).sum()
+        self.unread
+            .values()
+            .map(|range| (range.end - range.start).unsigned_abs())
+            .sum()
     }
 
     /// Fetches until some partition advances, and returns the records within the assigned ranges, which may be none. Returns `None` once all ranges are read. Fails after [`STALL_TIMEOUT`] without progress.
@@ -110,8 +125,10 @@ impl RangeReader {
             });
             // Advances each range to the consumer's position. A finished partition is paused, so that no fetch waits for its new records.
             self.unread.retain(|topic_partition, range| {
-                let position =
-                    self.consumer.state(topic_partition).map_or(range.end, |state| state.position);
+                let position = self
+                    .consumer
+                    .state(topic_partition)
+                    .map_or(range.end, |state| state.position);
                 range.start = range.start.max(position);
                 self.consumer.pause(topic_partition, range.is_empty());
                 !range.is_empty()

@@ -17,9 +17,10 @@ pub(crate) fn insert_bytes(object: &mut Map<String, Value>, name: &str, bytes: O
     match bytes.map(std::str::from_utf8) {
         None => object.insert(name.to_owned(), Value::Null),
         Some(Ok(text)) => object.insert(name.to_owned(), json!(text)),
-        Some(Err(_)) => {
-            object.insert(format!("{name}_hex"), json!(hex::encode(bytes.unwrap_or_default())))
-        }
+        Some(Err(_)) => object.insert(
+            format!("{name}_hex"),
+            json!(hex::encode(bytes.unwrap_or_default())),
+        ),
     };
 }
 
@@ -63,7 +64,9 @@ const ONE_OBJECT_PER_LINE: &str =
 /// Parses a line of `walser topic produce --json` as a record for `topic`. The error says what is wrong with the line.
 pub(crate) fn parse_record(topic: &str, line: &str) -> Result<NewRecord, String> {
     let json: &RawValue = serde_json::from_str(line).map_err(|error| {
-        let reason = error.to_string().replace(" at line 1 column ", " at column ");
+        let reason = error
+            .to_string()
+            .replace(" at line 1 column ", " at column ");
         match error.classify() {
             Category::Eof => {
                 format!("its JSON goes on in another line ({reason}); {ONE_OBJECT_PER_LINE}")
@@ -93,7 +96,9 @@ pub(crate) fn parse_record(topic: &str, line: &str) -> Result<NewRecord, String>
     let timestamp = match fields.timestamp {
         // A record that was exported from a log keeps its time, however odd. -1 stands for none. A typed time must be plausible.
         Some(ms @ -1..) if fields.has_offset => Some(ms),
-        timestamp_ms => timestamp_ms.map(forms::time::check_plausible_ms).transpose()?,
+        timestamp_ms => timestamp_ms
+            .map(forms::time::check_plausible_ms)
+            .transpose()?,
     };
     let header = |(name, value): (&str, Option<&[u8]>)| RecordHeader {
         name: name.to_owned(),
@@ -117,7 +122,10 @@ mod tests {
         let mut object = Map::new();
         insert_bytes(&mut object, "key", record.key.as_deref());
         insert_bytes(&mut object, "value", record.value.as_deref());
-        let pairs = record.headers.iter().map(|h| (h.name.as_str(), h.value.as_deref()));
+        let pairs = record
+            .headers
+            .iter()
+            .map(|h| (h.name.as_str(), h.value.as_deref()));
         object.insert("headers".to_owned(), headers_json(pairs));
         Value::Object(object).to_string()
     }
@@ -126,12 +134,24 @@ mod tests {
     fn what_is_printed_can_be_read_back() {
         let mut record = NewRecord::new("t", vec![0xff, 0x00]);
         record.key = Some("clé".into());
-        record.headers = vec![RecordHeader { name: "a".to_owned(), value: Some("1".into()) }];
+        record.headers = vec![RecordHeader {
+            name: "a".to_owned(),
+            value: Some("1".into()),
+        }];
         for headers in [
             vec![],
-            vec![RecordHeader { name: "a".to_owned(), value: Some("2".into()) }],
-            vec![RecordHeader { name: "b".to_owned(), value: None }],
-            vec![RecordHeader { name: "b".to_owned(), value: Some(vec![0x80].into()) }],
+            vec![RecordHeader {
+                name: "a".to_owned(),
+                value: Some("2".into()),
+            }],
+            vec![RecordHeader {
+                name: "b".to_owned(),
+                value: None,
+            }],
+            vec![RecordHeader {
+                name: "b".to_owned(),
+                value: Some(vec![0x80].into()),
+            }],
         ] {
             record.headers.extend(headers);
             let line = printed(&record);
@@ -149,11 +169,16 @@ mod tests {
                 .contains("neither value nor value_hex")
         );
 
-        let record =
-            parse_record("t", r#"{"value": {"a": [1.10]}, "partition": 3, "timestamp": 5}"#)
-                .unwrap();
+        let record = parse_record(
+            "t",
+            r#"{"value": {"a": [1.10]}, "partition": 3, "timestamp": 5}"#,
+        )
+        .unwrap();
         assert_eq!(record.value.as_deref(), Some(&br#"{"a":[1.10]}"#[..]));
-        assert_eq!((record.partition, record.timestamp), (Some(3), Some(Timestamp(5))));
+        assert_eq!(
+            (record.partition, record.timestamp),
+            (Some(3), Some(Timestamp(5)))
+        );
 
         let as_text = r#"{"value": "", "partition": "3", "timestamp": "2023-11-14T22:13:20Z"}"#;
         let with_point = r#"{"value": "", "partition": 3.0, "timestamp": 1700000000000.0}"#;
@@ -171,9 +196,15 @@ mod tests {
             ("[]", "an array"),
             ("5", "not an object"),
             (r#"{"value": "v", "partition": -1}"#, "partition must be"),
-            (r#"{"value": "v", "timestamp": "now"}"#, "timestamp 'now' is not understood"),
+            (
+                r#"{"value": "v", "timestamp": "now"}"#,
+                "timestamp 'now' is not understood",
+            ),
             (r#"{"value": "v", "timestamp": 1.5}"#, "timestamp must be"),
-            (r#"{"value": "v", "timestamp": 1700000000}"#, "write 1700000000000"),
+            (
+                r#"{"value": "v", "timestamp": 1700000000}"#,
+                "write 1700000000000",
+            ),
             ("{", "one object"),
             (r#"{"value": "v", "headers": 5}"#, "headers as an object"),
             (r#"{"value": "v", "heders": {}}"#, "it has 'heders'"),

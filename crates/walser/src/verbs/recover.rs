@@ -54,7 +54,11 @@ impl NodeClient {
         let (env, options) = super::client_settings(connection, OPERATOR_CLIENT_ID)?;
         let node_env = super::credentials::node_certificate_env(&connection.credentials)?;
         let mut failure = Failure::usage("--bootstrap-server names no broker");
-        for item in addresses.split(',').map(str::trim).filter(|item| !item.is_empty()) {
+        for item in addresses
+            .split(',')
+            .map(str::trim)
+            .filter(|item| !item.is_empty())
+        {
             let address = item.split_once("://").map_or(item, |(_, address)| address);
             // A node rejects the handshake at once if the certificate is not that of a node.
             if let Some(env) = &node_env
@@ -66,7 +70,13 @@ impl NodeClient {
                 Ok(link) => return Ok(NodeClient(link)),
                 Err(error) => {
                     let may_be_starting = options.login.is_some()
-                        && matches!(error, ClientError::Connect { kind: ErrorKind::TimedOut, .. });
+                        && matches!(
+                            error,
+                            ClientError::Connect {
+                                kind: ErrorKind::TimedOut,
+                                ..
+                            }
+                        );
                     failure = super::connection_failure(connection, error);
                     failure.messages.extend(may_be_starting.then(|| {
                         "a node that waits for its cluster knows no users yet; leave out --user and WALSER_USER, and give --cert \
@@ -139,8 +149,13 @@ impl NodeClient {
         &self,
         request: &OperatorRequest,
     ) -> Result<T, Failure> {
-        decode_response(&self.0.send_node_request(request.encode(), RESPONSE_TIMEOUT).await?)
-            .map_err(Failure::failed)
+        decode_response(
+            &self
+                .0
+                .send_node_request(request.encode(), RESPONSE_TIMEOUT)
+                .await?,
+        )
+        .map_err(Failure::failed)
     }
 }
 
@@ -161,7 +176,11 @@ fn format_nodes(nodes: &[NodeId]) -> String {
         [only] => format!("node {only}"),
         _ => format!(
             "nodes {}",
-            nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+            nodes
+                .iter()
+                .map(ToString::to_string)
+                .collect::<Vec<_>>()
+                .join(", ")
         ),
     }
 }

@@ -27,7 +27,9 @@ pub(crate) fn generate_man_pages(args: &ManArgs) -> Result<(), Failure> {
     let mut command = Cli::command().disable_help_subcommand(true);
     command.build();
     let Some(dir) = &args.dir else {
-        return Ok(output::print(&String::from_utf8_lossy(&man_page(&command, "walser")?))?);
+        return Ok(output::print(&String::from_utf8_lossy(&man_page(
+            &command, "walser",
+        )?))?);
     };
     let disk = Env::system().disk;
     disk.create_dir_all(dir)?;
@@ -42,8 +44,16 @@ fn write_man_pages(
     name: &str,
 ) -> Result<(), Failure> {
     disk.replace(&dir.join(format!("{name}.1")), &man_page(command, name)?)?;
-    for subcommand in command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set()) {
-        write_man_pages(disk, dir, subcommand, &format!("{name}-{}", subcommand.get_name()))?;
+    for subcommand in command
+        .get_subcommands()
+        .filter(|subcommand| !subcommand.is_hide_set())
+    {
+        write_man_pages(
+            disk,
+            dir,
+            subcommand,
+            &format!("{name}-{}", subcommand.get_name()),
+        )?;
     }
     Ok(())
 }

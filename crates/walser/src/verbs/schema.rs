@@ -59,25 +59,41 @@ async fn list(args: &ListArgs) -> Result<(), Failure> {
         })
     };
     let live_subjects = list_subjects(DeletedFilter::Live).await?;
-    let mut names =
-        if args.deleted { list_subjects(DeletedFilter::All).await? } else { live_subjects.clone() };
+    let mut names = if args.deleted {
+        list_subjects(DeletedFilter::All).await?
+    } else {
+        live_subjects.clone()
+    };
     names.sort();
 
     // Fetching the latest versions in pages saves calls. Not every registry supports that, so the missing ones are fetched one by one
     // below.
-    let summary =
-        |entry: &Version| (entry.version, entry.definition.id, entry.definition.schema_type);
+    let summary = |entry: &Version| {
+        (
+            entry.version,
+            entry.definition.id,
+            entry.definition.schema_type,
+        )
+    };
     let mut latest = BTreeMap::new();
     for offset in (0..live_subjects.len()).step_by(PAGE_VERSIONS) {
-        let page = Page { offset, limit: Some(PAGE_VERSIONS) };
+        let page = Page {
+            offset,
+            limit: Some(PAGE_VERSIONS),
+        };
         let call = RegistryCall::All {
             prefix: prefix.clone(),
             shown: DeletedFilter::Live,
             latest_only: true,
             page,
         };
-        let Ok(page) = registry.call::<Vec<Version>>(call).await? else { break };
-        latest.extend(page.iter().map(|entry| (entry.subject.clone(), summary(entry))));
+        let Ok(page) = registry.call::<Vec<Version>>(call).await? else {
+            break;
+        };
+        latest.extend(
+            page.iter()
+                .map(|entry| (entry.subject.clone(), summary(entry))),
+        );
     }
 
     let live_subjects = std::collections::BTreeSet::from_iter(live_subjects);
@@ -90,7 +106,11 @@ async fn list(args: &ListArgs) -> Result<(), Failure> {
             let which = VersionSelector::Latest;
             // A user may be allowed to see a subject's name, and not its schemas.
             let response = registry
-                .call(RegistryCall::Version { subject, which, shown: DeletedFilter::Live })
+                .call(RegistryCall::Version {
+                    subject,
+                    which,
+                    shown: DeletedFilter::Live,
+                })
                 .await?;
             latest_version = response.ok().as_ref().map(summary);
         }
@@ -128,8 +148,9 @@ async fn show(args: &ShowArgs) -> Result<(), Failure> {
         }
         (None, schema_id) => {
             let schema_id = schema_id.ok_or_else(|| Failure::usage("give a subject or --id"))?;
-            let definition: SchemaDefinition =
-                registry.get(RegistryCall::Schema { mark: schema_id }).await?;
+            let definition: SchemaDefinition = registry
+                .get(RegistryCall::Schema { mark: schema_id })
+                .await?;
             (json!(definition), definition)
         }
     };
@@ -147,7 +168,11 @@ async fn show(args: &ShowArgs) -> Result<(), Failure> {
     }
 
     let text = pretty_print(definition.schema_type, &definition.schema);
-    Ok(output::print_json_or_text(args.target.connection.output, &value, &text)?)
+    Ok(output::print_json_or_text(
+        args.target.connection.output,
+        &value,
+        &text,
+    )?)
 }
 
 /// Prints a table of a subject's versions. The soft-deleted ones appear only with `--deleted`.
@@ -161,10 +186,15 @@ async fn versions(args: &VersionsArgs) -> Result<(), Failure> {
 
     let mut rows = Rows::new(&["version", "id", "type", "registered", "state", "references"]);
     for (version_number, is_deleted) in is_deleted_by_version {
-        let registered =
-            fetch_version(&registry, &args.subject, Some(VersionSelector::Number(version_number)))
-                .await?;
-        let time = registered.ts.and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
+        let registered = fetch_version(
+            &registry,
+            &args.subject,
+            Some(VersionSelector::Number(version_number)),
+        )
+        .await?;
+        let time = registered
+            .ts
+            .and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
         let references = registered.definition.references.iter();
         rows.push([
             json!(version_number),
@@ -186,12 +216,24 @@ async fn register(args: &RegisterArgs) -> Result<(), Failure> {
     let new_schema = file::load_schema_file(&registry, &args.file, &args.how).await?;
     let subject = args.subject.clone();
     let normalize = args.how.normalize;
-    let registered: Version =
-        registry.get(RegistryCall::Register { subject, submission: new_schema, normalize }).await?;
+    let registered: Version = registry
+        .get(RegistryCall::Register {
+            subject,
+            submission: new_schema,
+            normalize,
+        })
+        .await?;
     let subject = escape_control_chars(&registered.subject);
     let id = registered.definition.id;
-    let text = format!("the schema is version {} of {subject}, with id {id}\n", registered.version);
-    Ok(output::print_json_or_text(args.target.connection.output, &json!(registered), &text)?)
+    let text = format!(
+        "the schema is version {} of {subject}, with id {id}\n",
+        registered.version
+    );
+    Ok(output::print_json_or_text(
+        args.target.connection.output,
+        &json!(registered),
+        &text,
+    )?)
 }
 
 /// Prints whether the schema in a file is compatible with a subject, and fails if it is not.
@@ -215,12 +257,23 @@ async fn check(args: &CheckArgs) -> Result<(), Failure> {
             .await
             .is_ok_and(|versions| versions.values().all(|is_deleted| *is_deleted))
     {
-        eprintln!("{} has no version to compare with", escape_control_chars(&args.place.subject));
+        eprintln!(
+            "{} has no version to compare with",
+            escape_control_chars(&args.place.subject)
+        );
     }
 
-    let mut text = if verdict.is_compatible { "compatible\n" } else { "incompatible\n" }.to_owned();
+    let mut text = if verdict.is_compatible {
+        "compatible\n"
+    } else {
+        "incompatible\n"
+    }
+    .to_owned();
     text.extend(
-        verdict.messages.iter().map(|message| format!("  {}\n", escape_control_chars(message))),
+        verdict
+            .messages
+            .iter()
+            .map(|message| format!("  {}\n", escape_control_chars(message))),
     );
     let print_result =
         output::print_json_or_text(args.target.connection.output, &json!(verdict), &text);
@@ -228,7 +281,10 @@ async fn check(args: &CheckArgs) -> Result<(), Failure> {
         Ok(print_result?)
     } else {
         // The verdict is already printed, so the failure only sets the exit code.
-        Err(Failure { kind: FailureKind::Failed, messages: Vec::new() })
+        Err(Failure {
+            kind: FailureKind::Failed,
+            messages: Vec::new(),
+        })
     }
 }
 
@@ -252,12 +308,18 @@ async fn delete(args: &DeleteArgs) -> Result<(), Failure> {
 
     let has_live = to_delete.values().any(|is_deleted| !is_deleted);
     if !has_live && !args.permanent {
-        return Err(Failure::not_found("that is soft-deleted already; --permanent removes it"));
+        return Err(Failure::not_found(
+            "that is soft-deleted already; --permanent removes it",
+        ));
     }
 
     to_delete.retain(|_, is_deleted| args.permanent || !*is_deleted);
     let version_list = Vec::from_iter(to_delete.keys().map(ToString::to_string)).join(", ");
-    let noun = if to_delete.len() == 1 { "version" } else { "versions" };
+    let noun = if to_delete.len() == 1 {
+        "version"
+    } else {
+        "versions"
+    };
     let description = format!("{noun} {version_list} of {}", escape_control_chars(name));
     let effect = if args.permanent {
         "permanently; records with these schemas may become unreadable"
@@ -275,14 +337,21 @@ async fn delete(args: &DeleteArgs) -> Result<(), Failure> {
     for permanent in [soft_step, permanent_step].into_iter().flatten() {
         let subject = name.clone();
         let call = match only_version.map(VersionSelector::Number) {
-            Some(which) => RegistryCall::DeleteVersion { subject, which, permanent },
+            Some(which) => RegistryCall::DeleteVersion {
+                subject,
+                which,
+                permanent,
+            },
             None => RegistryCall::DeleteSubject { subject, permanent },
         };
         registry.get::<Value>(call).await?;
     }
 
-    let (key, verb) =
-        if is_confirmed { ("deleted", "deleted") } else { ("would_delete", "would delete") };
+    let (key, verb) = if is_confirmed {
+        ("deleted", "deleted")
+    } else {
+        ("would_delete", "would delete")
+    };
     let value = json!({"subject": name, key: Vec::from_iter(to_delete.keys()), "permanent": args.permanent});
     Ok(output::print_json_or_text(
         args.target.connection.output,

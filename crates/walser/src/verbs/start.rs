@@ -33,7 +33,11 @@ pub(crate) fn run(args: &StartArgs) -> Result<(), Failure> {
     let env = Env::system();
     let start_time = env.clock.monotonic();
     let config = load_config(args, &env)?;
-    if let Some(marker) = args.removal_marker.as_ref().filter(|path| env.disk.exists(path)) {
+    if let Some(marker) = args
+        .removal_marker
+        .as_ref()
+        .filter(|path| env.disk.exists(path))
+    {
         return Err(Failure::failed(format!(
             "this node was removed from its cluster; to join it anew, delete {}",
             marker.display()
@@ -41,7 +45,9 @@ pub(crate) fn run(args: &StartArgs) -> Result<(), Failure> {
     }
 
     let member_marker = super::member_marker::MemberMarker::locate(&env, &config);
-    member_marker.iter().try_for_each(|marker| marker.check_not_lost_disk(&config))?;
+    member_marker
+        .iter()
+        .try_for_each(|marker| marker.check_not_lost_disk(&config))?;
     if config.logs_json() {
         crate::logging::switch_to_json();
     }
@@ -81,10 +87,14 @@ pub(crate) fn run(args: &StartArgs) -> Result<(), Failure> {
         output::print(&listen::format_login_help(&config, &running))?;
         let program = output::program_name();
         let bootstrap_flag = bootstrap_option(&running);
-        output::print(&format!("next       {program} topic create hello{bootstrap_flag}\n"))?;
+        output::print(&format!(
+            "next       {program} topic create hello{bootstrap_flag}\n"
+        ))?;
         let quorum = running.gateway().internal_client().node().quorum.clone();
         let serving = serve_until_stopped(running, signals, args.removal_marker.as_deref());
-        let Some(marker) = &member_marker else { return serving.await };
+        let Some(marker) = &member_marker else {
+            return serving.await;
+        };
         tokio::select! {
             biased;
             never = marker.maintain(&quorum) => match never {},
@@ -105,9 +115,15 @@ fn add_port_advice(failure: Failure) -> Failure {
         return failure;
     }
     let advice = "stop it, or take another port with --port PORT";
-    let messages =
-        failure.messages.into_iter().map(|message| format!("{message}; {advice}")).collect();
-    Failure { messages, ..failure }
+    let messages = failure
+        .messages
+        .into_iter()
+        .map(|message| format!("{message}; {advice}"))
+        .collect();
+    Failure {
+        messages,
+        ..failure
+    }
 }
 
 /// Serves until a stop signal arrives or the node is removed from its cluster, then stops cleanly. After a fatal error, returns at once.
@@ -162,13 +178,26 @@ pub(crate) fn prepare_runtime(config: &BrokerConfig) -> Result<tokio::runtime::R
 
 /// Formats the lines that say where the broker listens, where its data is, and where its console is.
 pub(crate) fn format_locations(running: &RunningNode, log_dirs: &[PathBuf]) -> String {
-    let addresses: Vec<String> = running.kafka_addresses.iter().map(ToString::to_string).collect();
+    let addresses: Vec<String> = running
+        .kafka_addresses
+        .iter()
+        .map(ToString::to_string)
+        .collect();
     let canonical = |dir: &PathBuf| dir.canonicalize().unwrap_or_else(|_| dir.clone());
-    let log_dirs: Vec<_> =
-        log_dirs.iter().map(|dir| canonical(dir).display().to_string()).collect();
-    let console: String =
-        running.console_urls.iter().flat_map(|url| ["console    ", url, "\n"]).collect();
-    format!("listening  {}\ndata       {}\n{console}", addresses.join(", "), log_dirs.join(", "))
+    let log_dirs: Vec<_> = log_dirs
+        .iter()
+        .map(|dir| canonical(dir).display().to_string())
+        .collect();
+    let console: String = running
+        .console_urls
+        .iter()
+        .flat_map(|url| ["console    ", url, "\n"])
+        .collect();
+    format!(
+        "listening  {}\ndata       {}\n{console}",
+        addresses.join(", "),
+        log_dirs.join(", ")
+    )
 }
 
 /// A listener of a protocol other than Kafka and HTTP, as `walser start` prints it.
@@ -182,7 +211,10 @@ impl ProtocolListener {
     /// Reads a line that `walser start` has printed. `None` if the line has no address.
     pub(crate) fn parse(line: &str) -> Option<ProtocolListener> {
         let (label, address) = line.split_once(' ')?;
-        Some(ProtocolListener { label: label.to_owned(), address: address.trim().parse().ok()? })
+        Some(ProtocolListener {
+            label: label.to_owned(),
+            address: address.trim().parse().ok()?,
+        })
     }
 }
 
@@ -262,7 +294,11 @@ fn load_config(args: &StartArgs, env: &Env) -> Result<BrokerConfig, Failure> {
         set_from_flag("--data-dir", "log.dirs", &dir.to_string_lossy());
     }
     if let Some(listener) = &listener {
-        let option = if args.listen.is_some() { "--listen" } else { "--secure" };
+        let option = if args.listen.is_some() {
+            "--listen"
+        } else {
+            "--secure"
+        };
         set_from_flag(option, "listeners", listener);
     }
     if let Some(token) = tokens.last() {
@@ -321,8 +357,10 @@ fn warn_of_surprising_settings(config: &BrokerConfig) {
     }
 
     for host in &config.security.node_hosts {
-        let is_local =
-            host == "localhost" || host.parse().is_ok_and(|address: IpAddr| address.is_loopback());
+        let is_local = host == "localhost"
+            || host
+                .parse()
+                .is_ok_and(|address: IpAddr| address.is_loopback());
         if is_local || host.starts_with('*') {
             tracing::warn!(
                 "cluster.node.hosts has {host}: every certificate of the CA with such a name counts as a node's"

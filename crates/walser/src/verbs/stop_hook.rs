@@ -62,7 +62,9 @@ fn is_temporary(error: &std::io::Error) -> bool {
 
 /// Asks the stopping node, the one in `WALSER_BOOTSTRAP_SERVER`, whether other nodes are catching up. `false` if it does not respond.
 async fn are_other_nodes_catching_up(connection: &ConnectionArgs) -> bool {
-    let Ok(local_address) = std::env::var("WALSER_BOOTSTRAP_SERVER") else { return false };
+    let Ok(local_address) = std::env::var("WALSER_BOOTSTRAP_SERVER") else {
+        return false;
+    };
     let request = async {
         let node = NodeClient::connect_to_any(connection, &local_address).await?;
         node.call_admin::<bool>(InsightRequest::OthersCatchUp).await

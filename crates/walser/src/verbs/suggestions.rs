@@ -8,7 +8,10 @@ use crate::failure::Failure;
 pub(super) async fn similar_topic(cluster: &Cluster, name: &str) -> Option<String> {
     // This is only a hint, so a failure to list the topics does not matter.
     let topics = cluster.topics().await.ok()?;
-    let names = topics.iter().filter(|topic| !topic.is_internal).map(|topic| &*topic.name);
+    let names = topics
+        .iter()
+        .filter(|topic| !topic.is_internal)
+        .map(|topic| &*topic.name);
     most_similar(name, names).map(str::to_owned)
 }
 

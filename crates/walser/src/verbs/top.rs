@@ -45,7 +45,12 @@ async fn watch(args: &TopArgs, cluster: &Cluster) -> Result<(), Failure> {
                     output::clear_screen()?;
                 }
                 output::print(
-                    &Screen { args, previous: &previous, current: &current }.render(cluster),
+                    &Screen {
+                        args,
+                        previous: &previous,
+                        current: &current,
+                    }
+                    .render(cluster),
                 )?;
                 previous = current;
             }
@@ -87,18 +92,30 @@ impl Sample {
         group_progress.retain(|progress| progress.topic.starts_with(prefix));
 
         let taken_at = cluster.env().clock.monotonic();
-        let log_offsets =
-            LogOffsets::fetch(&admin, topics.iter().flat_map(|topic| topic_partitions(topic)))
-                .await;
+        let log_offsets = LogOffsets::fetch(
+            &admin,
+            topics.iter().flat_map(|topic| topic_partitions(topic)),
+        )
+        .await;
         let mut sizes = PartitionValues::new();
         // A partition's size is that of its largest replica. A user who may not see the disks gets no sizes.
-        for replica in
-            admin.describe_log_dirs().await.into_iter().flatten().flat_map(|dir| dir.replicas)
+        for replica in admin
+            .describe_log_dirs()
+            .await
+            .into_iter()
+            .flatten()
+            .flat_map(|dir| dir.replicas)
         {
             let size = sizes.entry(replica.topic_partition).or_default();
             *size = replica.bytes.max(*size);
         }
-        Ok(Sample { taken_at, topics, log_offsets, sizes, group_progress })
+        Ok(Sample {
+            taken_at,
+            topics,
+            log_offsets,
+            sizes,
+            group_progress,
+        })
     }
 }
 
@@ -146,7 +163,9 @@ impl Screen<'_> {
 
     /// Builds the table of topics with their write rates and sizes, the busiest first.
     fn topic_rows(&self) -> Rows {
-        let Screen { previous, current, .. } = self;
+        let Screen {
+            previous, current, ..
+        } = self;
         let mut stats = Vec::new();
         for topic in &current.topics {
             let size = topic_partitions(topic)
@@ -164,7 +183,13 @@ impl Screen<'_> {
         }
 
         stats.sort_by_key(|(_, rate, size): &(_, _, Option<u64>)| Reverse((*rate, *size)));
-        let mut rows = Rows::new(&["topic", "partitions", "records per s", "bytes per s", "size"]);
+        let mut rows = Rows::new(&[
+            "topic",
+            "partitions",
+            "records per s",
+            "bytes per s",
+            "size",
+        ]);
         for (topic, rate, size) in stats.into_iter().take(self.rows_max()) {
             rows.push([
                 json!(*topic.name),
@@ -182,7 +207,9 @@ impl Screen<'_> {
 
     /// Builds the table with each group's consumption rate and lag in each of its topics, the largest lag first.
     fn group_rows(&self) -> Rows {
-        let Screen { previous, current, .. } = self;
+        let Screen {
+            previous, current, ..
+        } = self;
         let earlier: BTreeMap<_, _> = previous
             .group_progress
             .iter()
@@ -198,9 +225,11 @@ impl Screen<'_> {
         let mut rows = Rows::new(&["group", "state", "topic", "records per s", "lag"]);
         for (progress, lag) in lags.into_iter().take(self.rows_max()) {
             let offsets = progress.offsets();
-            let rate = earlier.get(&(&progress.group.id, &progress.topic)).and_then(|earlier| {
-                self.growth_rate(offsets.keys().cloned(), &earlier.offsets(), &offsets)
-            });
+            let rate = earlier
+                .get(&(&progress.group.id, &progress.topic))
+                .and_then(|earlier| {
+                    self.growth_rate(offsets.keys().cloned(), &earlier.offsets(), &offsets)
+                });
             let rate = self.cell(rate, format_count);
             let lag = self.cell(lag, format_count);
             rows.push([
@@ -222,19 +251,35 @@ impl Screen<'_> {
         current: &PartitionValues,
     ) -> Option<u64> {
         let changes = topic_partitions.filter_map(|topic_partition| {
-            Some(current.get(&topic_partition)?.saturating_sub(*previous.get(&topic_partition)?))
+            Some(
+                current
+                    .get(&topic_partition)?
+                    .saturating_sub(*previous.get(&topic_partition)?),
+            )
         });
-        let growth =
-            changes.map(|change| change.max(0).unsigned_abs()).reduce(u64::saturating_add)?;
-        Some(per_second(growth, self.current.taken_at.saturating_sub(self.previous.taken_at)))
+        let growth = changes
+            .map(|change| change.max(0).unsigned_abs())
+            .reduce(u64::saturating_add)?;
+        Some(per_second(
+            growth,
+            self.current.taken_at.saturating_sub(self.previous.taken_at),
+        ))
     }
 
     fn cell(&self, number: Option<u64>, format_number: fn(u64) -> String) -> Value {
-        if self.is_json() { json!(number) } else { json!(number.map(format_number)) }
+        if self.is_json() {
+            json!(number)
+        } else {
+            json!(number.map(format_number))
+        }
     }
 
     fn rows_max(&self) -> usize {
-        if self.is_json() { usize::MAX } else { self.args.rows }
+        if self.is_json() {
+            usize::MAX
+        } else {
+            self.args.rows
+        }
     }
 
     fn is_json(&self) -> bool {

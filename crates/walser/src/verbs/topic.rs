@@ -43,7 +43,12 @@ pub(crate) async fn run(verb: TopicVerb) -> Result<(), Failure> {
 
 /// Prints the numbers that durations and sizes were converted to.
 fn print_unit_conversions(settings: &[ConfigAssignment]) {
-    for ConfigAssignment { key, value, original_value } in settings {
+    for ConfigAssignment {
+        key,
+        value,
+        original_value,
+    } in settings
+    {
         if let Some(original_value) = original_value {
             eprintln!("{key}={value} ({original_value})");
         }
@@ -101,12 +106,19 @@ async fn create(args: &CreateTopicArgs) -> Result<(), Failure> {
         }))?,
         OutputFormat::Table => {
             let count = topic.partitions.len();
-            let partitions = if count == 1 { "partition" } else { "partitions" };
-            let durability =
-                durability.map(|value| format!(", durability {value}")).unwrap_or_default();
+            let partitions = if count == 1 {
+                "partition"
+            } else {
+                "partitions"
+            };
+            let durability = durability
+                .map(|value| format!(", durability {value}"))
+                .unwrap_or_default();
             let verb = if was_new { "created" } else { "found" };
             let name = &args.name;
-            output::print(&format!("{verb} topic {name} with {count} {partitions}{durability}\n"))?;
+            output::print(&format!(
+                "{verb} topic {name} with {count} {partitions}{durability}\n"
+            ))?;
         }
     }
     Ok(())
@@ -118,8 +130,13 @@ async fn list(args: &ListTopicsArgs) -> Result<(), Failure> {
     let mut topics = Admin::new(&cluster).list_topics().await?;
     topics.retain(|topic| args.internal || !topic.is_internal);
     let durability = fetch_durabilities(&cluster, &topics).await?;
-    let mut rows =
-        Rows::new(&["name", "partitions", "replication factor", "durability", "internal"]);
+    let mut rows = Rows::new(&[
+        "name",
+        "partitions",
+        "replication factor",
+        "durability",
+        "internal",
+    ]);
 
     for topic in &topics {
         rows.push([
@@ -201,14 +218,20 @@ async fn alter(args: &AlterTopicArgs, consent: LossConsent) -> Result<(), Failur
             output::print_json(&json!({ "name": name, "changed": applied_changes }))?;
         }
         OutputFormat::Table => {
-            output::print(&format!("changed topic {name}: {}\n", applied_changes.join(", ")))?;
+            output::print(&format!(
+                "changed topic {name}: {}\n",
+                applied_changes.join(", ")
+            ))?;
         }
     }
     Ok(())
 }
 
 fn replication_factor(topic: &Topic) -> usize {
-    topic.partitions.first().map_or(0, |partition| partition.replicas.len())
+    topic
+        .partitions
+        .first()
+        .map_or(0, |partition| partition.replicas.len())
 }
 
 /// Fetches the setting `durability` of each topic. A topic has none if its broker lacks the setting, or the user may not see its settings.

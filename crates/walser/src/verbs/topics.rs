@@ -27,7 +27,10 @@ pub(super) fn split_names(arguments: &[String]) -> impl Iterator<Item = &str> {
 
 /// All partitions of a topic.
 pub(super) fn topic_partitions(topic: &Topic) -> impl Iterator<Item = TopicPartition> {
-    topic.partitions.iter().map(|partition| TopicPartition::new(topic.name.clone(), partition.id))
+    topic
+        .partitions
+        .iter()
+        .map(|partition| TopicPartition::new(topic.name.clone(), partition.id))
 }
 
 /// Looks up a topic, and creates it as `new_topic` describes if it is missing. Another client may create it at the same time.
@@ -53,8 +56,15 @@ pub(super) async fn list_offsets(
     topic_partitions: &[TopicPartition],
     spec: OffsetSpec,
 ) -> Result<Vec<Option<i64>>, Failure> {
-    let queries: Vec<_> =
-        topic_partitions.iter().map(|topic_partition| (topic_partition.clone(), spec)).collect();
-    let results = admin.list_offsets(Isolation::ReadUncommitted, &queries).await?;
-    Ok(results.into_iter().map(|listed| listed.offset.map(|offset| offset.0)).collect())
+    let queries: Vec<_> = topic_partitions
+        .iter()
+        .map(|topic_partition| (topic_partition.clone(), spec))
+        .collect();
+    let results = admin
+        .list_offsets(Isolation::ReadUncommitted, &queries)
+        .await?;
+    Ok(results
+        .into_iter()
+        .map(|listed| listed.offset.map(|offset| offset.0))
+        .collect())
 }

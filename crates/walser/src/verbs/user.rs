@@ -43,20 +43,31 @@ enum Disconnect {
 pub(crate) async fn run(verb: UserVerb) -> Result<(), Failure> {
     match verb {
         UserVerb::Create(args) => set_password(&args, ExpectedUser::New, Disconnect::Never).await,
-        UserVerb::Password { args, keep_connections, disconnect, create } => {
+        UserVerb::Password {
+            args,
+            keep_connections,
+            disconnect,
+            create,
+        } => {
             let disconnect = match (keep_connections, disconnect) {
                 (true, _) => Disconnect::Never,
                 (false, false) => Disconnect::IfChanged,
                 (false, true) => Disconnect::Always,
             };
-            let expected = if create { ExpectedUser::Either } else { ExpectedUser::Existing };
+            let expected = if create {
+                ExpectedUser::Either
+            } else {
+                ExpectedUser::Existing
+            };
             set_password(&args, expected, disconnect).await
         }
         UserVerb::List(connection) => list(&connection).await,
         UserVerb::Delete(WithConsent { args, consent }) => delete(&args, consent).await,
-        UserVerb::RevokeTokens { name, all, connection } => {
-            revoke_tokens(if all { None } else { name }, &connection).await
-        }
+        UserVerb::RevokeTokens {
+            name,
+            all,
+            connection,
+        } => revoke_tokens(if all { None } else { name }, &connection).await,
         UserVerb::Key(args) => print_signing_key(&args).await,
     }
 }
@@ -109,9 +120,14 @@ async fn set_password(
     }
 
     let printed_password = is_random.then(|| password.expose_text());
-    let action = if is_new { "created" } else { "changed the password of" };
-    let password_line =
-        printed_password.map(|password| format!("password  {password}\n")).unwrap_or_default();
+    let action = if is_new {
+        "created"
+    } else {
+        "changed the password of"
+    };
+    let password_line = printed_password
+        .map(|password| format!("password  {password}\n"))
+        .unwrap_or_default();
     print_result(
         connection,
         &json!({"user": name, "password": printed_password}),
@@ -136,11 +152,17 @@ async fn is_new_password(
     connection: &ConnectionArgs,
 ) -> Result<bool, Failure> {
     let node = NodeClient::connect(connection).await?;
-    let salts: Option<Vec<PasswordSalt>> =
-        node.call_admin_if_walser(UserRequest::Salt(name.to_owned())).await?;
+    let salts: Option<Vec<PasswordSalt>> = node
+        .call_admin_if_walser(UserRequest::Salt(name.to_owned()))
+        .await?;
     let Some(salts) = salts else { return Ok(false) };
 
-    for PasswordSalt { hash, salt, iterations } in &salts {
+    for PasswordSalt {
+        hash,
+        salt,
+        iterations,
+    } in &salts
+    {
         let salted = hash.salted_password(password.expose(), salt, *iterations);
         let credential = Credential::new(*hash, &salted, salt, *iterations);
         let request = UserRequest::HasCredential(name.to_owned(), *hash, credential);
@@ -156,7 +178,10 @@ async fn is_new_password(
 async fn list(connection: &ConnectionArgs) -> Result<(), Failure> {
     let mut rows = Rows::new(&["user", "mechanisms"]);
     for (user, hashes) in Admin::new(&connect(connection).await?).list_users().await? {
-        rows.push([json!(user), hashes.into_iter().map(ScramHash::mechanism).collect()]);
+        rows.push([
+            json!(user),
+            hashes.into_iter().map(ScramHash::mechanism).collect(),
+        ]);
     }
     Ok(rows.print(connection.output)?)
 }
@@ -168,12 +193,17 @@ async fn delete(
 ) -> Result<(), Failure> {
     let dry_run = consent.dry_run;
     let node = NodeClient::connect(connection).await?;
-    let walser_check: Option<()> =
-        node.call_admin_if_walser(UserRequest::CheckDeletion(name.clone())).await?;
+    let walser_check: Option<()> = node
+        .call_admin_if_walser(UserRequest::CheckDeletion(name.clone()))
+        .await?;
     if walser_check.is_none() {
         // Kafka knows only passwords, and removes them one by one.
         let admin = Admin::new(&connect(connection).await?);
-        let hashes = admin.list_users().await?.remove(name).ok_or_else(|| unknown_user(name))?;
+        let hashes = admin
+            .list_users()
+            .await?
+            .remove(name)
+            .ok_or_else(|| unknown_user(name))?;
         if backlogs::stop_if_dry_run(consent) {
             return print_result(connection, &json!({"user": name, "dry_run": true}), "");
         }
@@ -193,7 +223,10 @@ async fn delete(
     let leftovers: UserRemains = view.into_option().unwrap_or_default();
     let result_json = json!({"user": name, "dry_run": dry_run, "remains": leftovers});
     backlogs::warn_with_list("this revokes these delegation tokens", leftovers.tokens);
-    backlogs::warn_with_list("this removes these permissions and quotas", leftovers.rights);
+    backlogs::warn_with_list(
+        "this removes these permissions and quotas",
+        leftovers.rights,
+    );
     backlogs::warn_with_list("this ends", leftovers.logins);
     backlogs::warn_with_list("these stay", leftovers.effects);
     backlogs::Backlogs::from(is_known.then_some(leftovers.sessions))
@@ -202,14 +235,21 @@ async fn delete(
         return print_result(connection, &result_json, "");
     }
 
-    node.call_admin::<()>(UserRequest::Delete(name.clone())).await?;
-    print_result(connection, &result_json, &format!("deleted user '{name}'\n"))
+    node.call_admin::<()>(UserRequest::Delete(name.clone()))
+        .await?;
+    print_result(
+        connection,
+        &result_json,
+        &format!("deleted user '{name}'\n"),
+    )
 }
 
 /// Revokes the delegation tokens of a user, or of all users for `None`.
 async fn revoke_tokens(user: Option<String>, connection: &ConnectionArgs) -> Result<(), Failure> {
     let node = NodeClient::connect(connection).await?;
-    let count: usize = node.call_admin(CertificateRequest::RevokeTokens { user }).await?;
+    let count: usize = node
+        .call_admin(CertificateRequest::RevokeTokens { user })
+        .await?;
 
     let noun = if count == 1 { "token" } else { "tokens" };
     print_result(
@@ -223,8 +263,10 @@ async fn revoke_tokens(user: Option<String>, connection: &ConnectionArgs) -> Res
 async fn print_signing_key(args: &PasswordArgs) -> Result<(), Failure> {
     let UserArgs { name, connection } = &args.of;
     let password = read_supplied_password(args)?.or_else(credentials::password_from_env);
-    let user_credentials =
-        Credentials { user: Some(name.clone()), ..connection.credentials.clone() };
+    let user_credentials = Credentials {
+        user: Some(name.clone()),
+        ..connection.credentials.clone()
+    };
     let (env, login) = credentials::resolve(&user_credentials, password)?;
     let login = login.map(|login| Login {
         mechanism: Mechanism::Scram(ScramHash::Sha512),
@@ -234,13 +276,23 @@ async fn print_signing_key(args: &PasswordArgs) -> Result<(), Failure> {
     let cluster = Cluster::connect(
         &env,
         &connection.bootstrap_server,
-        ClientOptions { login, ..ClientOptions::default() },
+        ClientOptions {
+            login,
+            ..ClientOptions::default()
+        },
     )
     .await?;
-    let key =
-        cluster.connect_to_any().await?.credential().map(|credential| credential.signing_key());
+    let key = cluster
+        .connect_to_any()
+        .await?
+        .credential()
+        .map(|credential| credential.signing_key());
     let key = key.ok_or_else(|| Failure::usage("a key needs a listener with SCRAM-SHA-512"))?;
-    print_result(connection, &json!({"user": name, "key": key}), &format!("{key}\n"))
+    print_result(
+        connection,
+        &json!({"user": name, "key": key}),
+        &format!("{key}\n"),
+    )
 }
 
 /// Reads the password from standard input or from `--password-file`. Returns `None` if neither option is given.
@@ -249,7 +301,9 @@ fn read_supplied_password(args: &PasswordArgs) -> Result<Option<Secret>, Failure
         return read_password(std::io::stdin().lock(), "standard input").map(Some);
     }
 
-    let Some(path) = &args.password_file else { return Ok(None) };
+    let Some(path) = &args.password_file else {
+        return Ok(None);
+    };
     let env = env::Env::system();
     let bytes = env
         .disk
@@ -261,8 +315,12 @@ fn read_supplied_password(args: &PasswordArgs) -> Result<Option<Secret>, Failure
 /// Reads a password: the first line of `input`, without its line end or a byte-order mark. `source` names the input for the error message.
 fn read_password(input: impl BufRead, source: &str) -> Result<Secret, Failure> {
     let mut line = String::new();
-    let result = input.take(2 * PASSWORD_BYTES_MAX as u64).read_line(&mut line);
-    let password = line.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']);
+    let result = input
+        .take(2 * PASSWORD_BYTES_MAX as u64)
+        .read_line(&mut line);
+    let password = line
+        .trim_start_matches('\u{feff}')
+        .trim_end_matches(['\r', '\n']);
     if result.is_err()
         || password.contains('\0')
         || !(1..=PASSWORD_BYTES_MAX).contains(&password.len())
@@ -275,7 +333,9 @@ fn read_password(input: impl BufRead, source: &str) -> Result<Secret, Failure> {
 }
 
 fn unknown_user(name: &str) -> Failure {
-    Failure::not_found(format!("there is no user '{name}'; 'walser user list' shows the users"))
+    Failure::not_found(format!(
+        "there is no user '{name}'; 'walser user list' shows the users"
+    ))
 }
 
 /// Prints `value` as JSON or `text` for people, as `--output` says.

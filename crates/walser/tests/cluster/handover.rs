@@ -24,12 +24,20 @@ const CONTROLLER: i32 = 1;
 #[tokio::test]
 async fn the_old_coordinator_does_not_answer_after_the_new_one_has() {
     let three = Three::start(ClientOptions::named("test")).await;
-    let group = timeout(START_WAIT, Group::beside_controller(&three)).await.expect("a group");
+    let group = timeout(START_WAIT, Group::beside_controller(&three))
+        .await
+        .expect("a group");
     let old = connect(&three, group.coordinator).await;
     let controller = connect(&three, CONTROLLER).await;
-    timeout(START_WAIT, group.commit(&old, 5)).await.expect("the first commit");
+    timeout(START_WAIT, group.commit(&old, 5))
+        .await
+        .expect("the first commit");
 
-    let frozen = three.nodes.iter().find(|it| it.address == old.address()).unwrap();
+    let frozen = three
+        .nodes
+        .iter()
+        .find(|it| it.address == old.address())
+        .unwrap();
     frozen.send(Signal::STOP);
     let other = if group.coordinator == 2 { 3 } else { 2 };
     let target = [CONTROLLER, other];
@@ -71,7 +79,11 @@ impl Group {
                     && partition.isr.len() == 3
                 {
                     let name = char::from(letter).to_string();
-                    return Group { name, partition: (letter % 50).into(), coordinator };
+                    return Group {
+                        name,
+                        partition: (letter % 50).into(),
+                        coordinator,
+                    };
                 }
             }
             sleep(Duration::from_millis(50)).await;
@@ -83,17 +95,32 @@ impl Group {
             partition_index: self.partition,
             replicas: Some(replicas.to_vec()),
         }];
-        let topics = vec![ReassignableTopic { name: OFFSETS.into(), partitions }];
-        let request = AlterPartitionReassignmentsRequest { topics, ..Default::default() };
+        let topics = vec![ReassignableTopic {
+            name: OFFSETS.into(),
+            partitions,
+        }];
+        let request = AlterPartitionReassignmentsRequest {
+            topics,
+            ..Default::default()
+        };
         let response = node.send(&request).await.unwrap();
-        assert_eq!(response.responses[0].partitions[0].error_code, 0, "{response:?}");
+        assert_eq!(
+            response.responses[0].partitions[0].error_code, 0,
+            "{response:?}"
+        );
     }
 
     /// Repeats a commit until the node acknowledges it.
     async fn commit(&self, node: &Connection, committed_offset: i64) {
-        let partitions =
-            vec![OffsetCommitRequestPartition { committed_offset, ..Default::default() }];
-        let topic = OffsetCommitRequestTopic { name: "t".into(), partitions, ..Default::default() };
+        let partitions = vec![OffsetCommitRequestPartition {
+            committed_offset,
+            ..Default::default()
+        }];
+        let topic = OffsetCommitRequestTopic {
+            name: "t".into(),
+            partitions,
+            ..Default::default()
+        };
         let request = OffsetCommitRequest {
             group_id: self.name.as_str().into(),
             topics: vec![topic],
@@ -101,7 +128,10 @@ impl Group {
         };
 
         loop {
-            let response = node.send_version(&request, VERSION, START_WAIT).await.unwrap();
+            let response = node
+                .send_version(&request, VERSION, START_WAIT)
+                .await
+                .unwrap();
             if response.topics[0].partitions[0].error_code == 0 {
                 return;
             }
@@ -112,8 +142,15 @@ impl Group {
     /// The committed offset; `None` if the node refuses.
     async fn fetch(&self, node: &Connection) -> Option<i64> {
         let group_id = self.name.as_str().into();
-        let request = OffsetFetchRequest { group_id, topics: None, ..Default::default() };
-        let response = node.send_version(&request, VERSION, START_WAIT).await.unwrap();
+        let request = OffsetFetchRequest {
+            group_id,
+            topics: None,
+            ..Default::default()
+        };
+        let response = node
+            .send_version(&request, VERSION, START_WAIT)
+            .await
+            .unwrap();
         (response.error_code == 0).then(|| response.topics[0].partitions[0].committed_offset)
     }
 }
@@ -121,5 +158,7 @@ impl Group {
 async fn connect(three: &Three, node: i32) -> Connection {
     let brokers = three.cluster.info().brokers;
     let address = brokers.iter().find(|it| it.id == node).unwrap().address();
-    Connection::connect(&env::Env::system(), &address, &ClientOptions::named("test")).await.unwrap()
+    Connection::connect(&env::Env::system(), &address, &ClientOptions::named("test"))
+        .await
+        .unwrap()
 }

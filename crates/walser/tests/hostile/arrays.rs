@@ -10,8 +10,12 @@ const COMPACT_BILLION: [u8; 5] = [0x81, 0x94, 0xeb, 0xdc, 0x03];
 /// The bytes before the array, in hexadecimal.
 fn hex(text: &str) -> Vec<u8> {
     let digits: Vec<u8> = text.bytes().filter(|byte| *byte != b' ').collect();
-    let pairs = digits.chunks(2).map(|pair| std::str::from_utf8(pair).unwrap());
-    pairs.map(|pair| u8::from_str_radix(pair, 16).unwrap()).collect()
+    let pairs = digits
+        .chunks(2)
+        .map(|pair| std::str::from_utf8(pair).unwrap());
+    pairs
+        .map(|pair| u8::from_str_radix(pair, 16).unwrap())
+        .collect()
 }
 
 #[test]
@@ -24,9 +28,21 @@ fn arrays_of_a_billion_entries_close_the_connection_and_cost_nothing() {
     // on.
     for (what, key, version, before, billion) in [
         ("Produce topics", 0, 8, "ffff ffff 00000001", wide),
-        ("Produce partitions", 0, 8, "ffff ffff 00000001 00000001 0001 74", wide),
+        (
+            "Produce partitions",
+            0,
+            8,
+            "ffff ffff 00000001 00000001 0001 74",
+            wide,
+        ),
         ("flexible Produce", 0, 9, "00 ffff 00000001", compact),
-        ("Fetch topics", 1, 4, "ffffffff 00000000 00000000 00000001 00", wide),
+        (
+            "Fetch topics",
+            1,
+            4,
+            "ffffffff 00000000 00000000 00000001 00",
+            wide,
+        ),
         (
             "flexible Fetch",
             1,

@@ -40,7 +40,10 @@ pub fn forged(codec: Codec, section: &[u8]) -> Bytes {
 
 /// A Produce request for one batch with acks=all.
 pub fn produce(topic: &str, batch: Bytes) -> ProduceRequest {
-    let data = PartitionProduceData { index: 0, records: Some(batch) };
+    let data = PartitionProduceData {
+        index: 0,
+        records: Some(batch),
+    };
     let topic = TopicProduceData {
         name: Str::from(topic),
         partition_data: vec![data],
@@ -67,8 +70,11 @@ pub fn fetch(topic: &str, offset: i64, bytes_max: i32) -> FetchRequest {
         partition_max_bytes: bytes_max,
         ..FetchPartition::default()
     };
-    let topic =
-        FetchTopic { topic: Str::from(topic), partitions: vec![wanted], ..FetchTopic::default() };
+    let topic = FetchTopic {
+        topic: Str::from(topic),
+        partitions: vec![wanted],
+        ..FetchTopic::default()
+    };
     FetchRequest {
         max_bytes: bytes_max,
         session_epoch: -1,

@@ -11,8 +11,11 @@ use crate::hostile::peer::BY_NAME;
 use crate::hostile::target::{MIB, TOPIC, Target};
 
 /// Errors after which a client does not retry.
-const NO: [ErrorCode; 3] =
-    [ErrorCode::MessageTooLarge, ErrorCode::CorruptMessage, ErrorCode::InvalidRecord];
+const NO: [ErrorCode; 3] = [
+    ErrorCode::MessageTooLarge,
+    ErrorCode::CorruptMessage,
+    ErrorCode::InvalidRecord,
+];
 
 fn zeros(codec: Codec, count: usize) -> Vec<u8> {
     compress(codec, None, &vec![0; count]).unwrap()
@@ -29,7 +32,11 @@ fn bomb(codec: Codec) -> Bytes {
         // It can expand to only 22 times its size, but it can claim 4 GiB.
         Codec::Snappy => [&[0xff, 0xff, 0xff, 0xff, 0x0f][..], &[0; 1000]].concat(),
     };
-    assert!(section.len() < 1_000_000, "{codec}: {} bytes are refused unseen", section.len());
+    assert!(
+        section.len() < 1_000_000,
+        "{codec}: {} bytes are refused unseen",
+        section.len()
+    );
     forged(codec, &section)
 }
 
@@ -47,7 +54,10 @@ fn bombs_are_refused_also_many_at_once() {
         for peer in &mut peers {
             let answer = peer.answer::<ProduceRequest>(BY_NAME, 1);
             let (error, offset) = produced(&answer);
-            assert!(NO.iter().any(|no| no.number() == error), "{codec}: error {error}");
+            assert!(
+                NO.iter().any(|no| no.number() == error),
+                "{codec}: error {error}"
+            );
             assert_eq!(offset, -1, "{codec}");
         }
     }

@@ -10,8 +10,10 @@ use crate::hostile::target::{MIB, TOPIC, Target};
 use wire::messages::produce::ProduceRequest;
 
 /// The smallest allowed budget, with requests as large as the budget.
-const SMALLEST: [&str; 2] =
-    ["queued.max.request.bytes=1048576", "socket.request.max.bytes=1048576"];
+const SMALLEST: [&str; 2] = [
+    "queued.max.request.bytes=1048576",
+    "socket.request.max.bytes=1048576",
+];
 
 fn large() -> Bytes {
     encoded(BY_NAME, 1, &produce(TOPIC, honest(&vec![b'v'; 900_000])))

@@ -12,7 +12,10 @@ const MANY: usize = 10_000;
 /// Raises this process's limit on open files. Returns an explanation if that is not enough.
 fn make_room(sockets: usize) {
     let limit = getrlimit(Resource::Nofile);
-    let wanted = Rlimit { current: limit.maximum, maximum: limit.maximum };
+    let wanted = Rlimit {
+        current: limit.maximum,
+        maximum: limit.maximum,
+    };
     setrlimit(Resource::Nofile, wanted).unwrap();
 
     // Other tests of this process need files as well.
@@ -49,7 +52,11 @@ fn ten_thousand_connections_cost_little_and_half_frames_are_cut() {
 
     // Half of them stop within the length, half within the frame.
     for (number, peer) in peers.iter_mut().enumerate() {
-        let half = if number % 2 == 0 { 3 } else { metadata.len() - 1 };
+        let half = if number % 2 == 0 {
+            3
+        } else {
+            metadata.len() - 1
+        };
         assert!(peer.send(&metadata[..half]));
     }
     target.expect_service();
@@ -90,11 +97,21 @@ fn connections_over_the_limit_are_closed_and_room_comes_back() {
             target.connect().expect_closed(limit);
         }
 
-        let lines = target.log().lines().filter(|line| line.contains("refused")).count();
-        assert!((1..=5).contains(&lines), "{limit}: {lines} lines in the log for 200 refusals");
+        let lines = target
+            .log()
+            .lines()
+            .filter(|line| line.contains("refused"))
+            .count();
+        assert!(
+            (1..=5).contains(&lines),
+            "{limit}: {lines} lines in the log for 200 refusals"
+        );
         for peer in &mut served {
             assert!(peer.send(&metadata));
-            assert!(peer.frame().is_some(), "{limit}: the refused took the place of the served");
+            assert!(
+                peer.frame().is_some(),
+                "{limit}: the refused took the place of the served"
+            );
         }
 
         drop(served);
@@ -107,6 +124,9 @@ fn connections_over_the_limit_are_closed_and_room_comes_back() {
 fn the_broker_raises_its_limit_on_open_files() {
     let target = Target::start("hostile-descriptors", &[]);
     let (soft, hard) = target.open_files_limits();
-    assert_eq!(soft, hard, "the soft limit is as high as this user may have it");
+    assert_eq!(
+        soft, hard,
+        "the soft limit is as high as this user may have it"
+    );
     target.expect_unharmed();
 }

@@ -24,7 +24,10 @@ impl Peer {
         };
         stream.set_read_timeout(Some(PATIENCE)).unwrap();
         stream.set_nodelay(true).unwrap();
-        Peer { stream, correlation: 0 }
+        Peer {
+            stream,
+            correlation: 0,
+        }
     }
 
     /// Sends bytes. Returns whether the broker still accepts them.
@@ -58,7 +61,11 @@ impl Peer {
     /// Checks that the broker closes the connection without a response.
     pub fn expect_closed(&mut self, why: &str) {
         let frame = self.frame();
-        assert!(frame.is_none(), "{why}: answered with {} bytes", frame.unwrap().len());
+        assert!(
+            frame.is_none(),
+            "{why}: answered with {} bytes",
+            frame.unwrap().len()
+        );
     }
 
     /// Sends a request and returns the response.
@@ -78,10 +85,18 @@ impl Peer {
     /// Receives the response with this correlation id.
     pub fn answer<R: Request>(&mut self, version: i16, correlation: i32) -> R::Response {
         let Some(frame) = self.frame() else {
-            panic!("{} {version}: the connection was closed instead of answered", R::NAME)
+            panic!(
+                "{} {version}: the connection was closed instead of answered",
+                R::NAME
+            )
         };
         let (answered, response) = frame::decode_response::<R::Response>(frame, version).unwrap();
-        assert_eq!(answered, correlation, "{} {version}: answers out of order", R::NAME);
+        assert_eq!(
+            answered,
+            correlation,
+            "{} {version}: answers out of order",
+            R::NAME
+        );
         response
     }
 }

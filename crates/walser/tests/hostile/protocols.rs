@@ -20,7 +20,10 @@ pub struct Dice(pub u64);
 
 impl Dice {
     pub fn below(&mut self, max: usize) -> usize {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        self.0 = self
+            .0
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1);
         usize::try_from(self.0 >> 33).unwrap() % max
     }
 
@@ -40,7 +43,11 @@ impl Dice {
 /// `data` after its length, which takes `width` bytes.
 fn sized(data: impl AsRef<[u8]>, width: usize) -> Vec<u8> {
     let data = data.as_ref();
-    [&data.len().to_be_bytes()[size_of::<usize>() - width..], data].concat()
+    [
+        &data.len().to_be_bytes()[size_of::<usize>() - width..],
+        data,
+    ]
+    .concat()
 }
 
 fn varint(mut number: usize) -> Vec<u8> {
@@ -54,7 +61,10 @@ fn varint(mut number: usize) -> Vec<u8> {
 }
 
 pub fn kafka(bodies: &[Vec<u8>]) -> Frames {
-    bodies.iter().map(|body| encoded(BY_NAME, 1, &produce(TOPIC, honest(body))).to_vec()).collect()
+    bodies
+        .iter()
+        .map(|body| encoded(BY_NAME, 1, &produce(TOPIC, honest(body))).to_vec())
+        .collect()
 }
 
 fn amqp_frame(kind: u8, channel: u8, payload: &[u8]) -> Vec<u8> {
@@ -66,8 +76,13 @@ fn amqp_method(channel: u8, [class, method]: [u8; 2], arguments: &[u8]) -> Vec<u
 }
 
 fn amqp_open() -> Vec<u8> {
-    let login =
-        [vec![0; 4], sized("PLAIN", 1), sized("\0guest\0guest", 4), sized("en_US", 1)].concat();
+    let login = [
+        vec![0; 4],
+        sized("PLAIN", 1),
+        sized("\0guest\0guest", 4),
+        sized("en_US", 1),
+    ]
+    .concat();
     let tuning = [0, 100, 0, 2, 0, 0, 0, 0];
     [
         b"AMQP\0\0\x09\x01".to_vec(),
@@ -80,9 +95,20 @@ fn amqp_open() -> Vec<u8> {
 
 fn amqp_publish(channel: u8, queue: &str, body: &[u8]) -> Frames {
     let route = [vec![0; 3], sized(queue, 1), vec![0]].concat();
-    let header = [&[0, 60, 0, 0][..], &(body.len() as u64).to_be_bytes(), &[0, 0]].concat();
-    let mut frames = vec![amqp_method(channel, [60, 40], &route), amqp_frame(2, channel, &header)];
-    frames.extend(body.chunks(PART_BYTES).map(|part| amqp_frame(3, channel, part)));
+    let header = [
+        &[0, 60, 0, 0][..],
+        &(body.len() as u64).to_be_bytes(),
+        &[0, 0],
+    ]
+    .concat();
+    let mut frames = vec![
+        amqp_method(channel, [60, 40], &route),
+        amqp_frame(2, channel, &header),
+    ];
+    frames.extend(
+        body.chunks(PART_BYTES)
+            .map(|part| amqp_frame(3, channel, part)),
+    );
     frames
 }
 
@@ -93,21 +119,31 @@ pub fn amqp_declare() -> (Vec<u8>, &'static [u8]) {
         amqp_method(1, [50, 10], &durable)
     };
     let channel = amqp_method(1, [20, 10], b"\0");
-    ([amqp_open(), channel, declare(TOPIC), declare(TRANSACTED)].concat(), TRANSACTED.as_bytes())
+    (
+        [amqp_open(), channel, declare(TOPIC), declare(TRANSACTED)].concat(),
+        TRANSACTED.as_bytes(),
+    )
 }
 
 /// Each message has a channel of its own.
 pub fn amqp(bodies: &[Vec<u8>], dice: &mut Dice) -> Frames {
     let channels = (1..).zip(bodies).map(|(channel, body)| {
-        [vec![amqp_method(channel, [20, 10], b"\0")], amqp_publish(channel, TOPIC, body)].concat()
+        [
+            vec![amqp_method(channel, [20, 10], b"\0")],
+            amqp_publish(channel, TOPIC, body),
+        ]
+        .concat()
     });
     [vec![amqp_open()], dice.interleave(channels)].concat()
 }
 
 /// Each message has a transaction of its own, and the next begins after its commit.
 pub fn amqp_transactions(bodies: &[Vec<u8>]) -> Frames {
-    let mut frames =
-        vec![amqp_open(), amqp_method(1, [20, 10], b"\0"), amqp_method(1, [90, 10], b"")];
+    let mut frames = vec![
+        amqp_open(),
+        amqp_method(1, [20, 10], b"\0"),
+        amqp_method(1, [90, 10], b""),
+    ];
     for body in bodies {
         frames.extend(amqp_publish(1, TRANSACTED, body));
         frames.push(amqp_method(1, [90, 20], b""));
@@ -117,7 +153,11 @@ pub fn amqp_transactions(bodies: &[Vec<u8>]) -> Frames {
 
 fn described(code: u8, fields: &[&[u8]]) -> Vec<u8> {
     let count = u32::try_from(fields.len()).unwrap().to_be_bytes();
-    [vec![0, 0x53, code, 0xd0], sized([&count[..], &fields.concat()].concat(), 4)].concat()
+    [
+        vec![0, 0x53, code, 0xd0],
+        sized([&count[..], &fields.concat()].concat(), 4),
+    ]
+    .concat()
 }
 
 fn amqp10_frame(performative: &[u8], payload: &[u8]) -> Vec<u8> {
@@ -143,14 +183,36 @@ pub fn amqp10(bodies: &[Vec<u8>], dice: &mut Dice) -> Frames {
         let source = described(0x28, &[]);
         let target = described(0x29, &[&text(&format!("/queues/{TOPIC}"))]);
         let name = text(&number.to_string());
-        let attach = [&name[..], handle, FALSE, NULL, NULL, &source, &target, NULL, NULL, ZERO];
+        let attach = [
+            &name[..],
+            handle,
+            FALSE,
+            NULL,
+            NULL,
+            &source,
+            &target,
+            NULL,
+            NULL,
+            ZERO,
+        ];
         let mut frames = vec![amqp10_frame(&described(0x12, &attach), b"")];
 
         let message = [b"\0\x53\x75\xb0".to_vec(), sized(body, 4)].concat();
         let mut parts = message.chunks(PART_BYTES).peekable();
         while let Some(part) = parts.next() {
-            let has_more = if parts.peek().is_some() { b"\x41" } else { FALSE };
-            let transfer = [handle, handle, &[0xa0, 1, number][..], ZERO, FALSE, has_more];
+            let has_more = if parts.peek().is_some() {
+                b"\x41"
+            } else {
+                FALSE
+            };
+            let transfer = [
+                handle,
+                handle,
+                &[0xa0, 1, number][..],
+                ZERO,
+                FALSE,
+                has_more,
+            ];
             frames.push(amqp10_frame(&described(0x14, &transfer), part));
         }
         frames
@@ -181,8 +243,14 @@ pub fn mqtt(bodies: &[Vec<u8>]) -> Frames {
 pub fn nats(bodies: &[Vec<u8>]) -> Frames {
     let mut frames = vec![b"CONNECT {\"verbose\":false}\r\n".to_vec()];
     for body in bodies {
-        frames
-            .push([format!("PUB {TOPIC}.a {}\r\n", body.len()).as_bytes(), body, b"\r\n"].concat());
+        frames.push(
+            [
+                format!("PUB {TOPIC}.a {}\r\n", body.len()).as_bytes(),
+                body,
+                b"\r\n",
+            ]
+            .concat(),
+        );
     }
     frames
 }
@@ -197,7 +265,11 @@ pub fn in_websocket(frames: &Frames) -> Frames {
     let message = |part: &[u8]| {
         let head = match u8::try_from(part.len()) {
             Ok(len @ ..126) => vec![0x82, 0x80 | len],
-            _ => [[0x82, 0xfe], u16::try_from(part.len()).unwrap().to_be_bytes()].concat(),
+            _ => [
+                [0x82, 0xfe],
+                u16::try_from(part.len()).unwrap().to_be_bytes(),
+            ]
+            .concat(),
         };
         [&head[..], &[0; 4], part].concat()
     };
@@ -225,11 +297,19 @@ pub fn remoting(bodies: &[Vec<u8>]) -> Frames {
         },
     });
     let head = sized(head.to_string(), 4);
-    bodies.iter().map(|body| sized([&head[..], body].concat(), 4)).collect()
+    bodies
+        .iter()
+        .map(|body| sized([&head[..], body].concat(), 4))
+        .collect()
 }
 
 pub fn http2_frame(kind: u8, flags: u8, stream: u8, payload: &[u8]) -> Vec<u8> {
-    [&sized(payload, 3)[..3], &[kind, flags, 0, 0, 0, stream], payload].concat()
+    [
+        &sized(payload, 3)[..3],
+        &[kind, flags, 0, 0, 0, stream],
+        payload,
+    ]
+    .concat()
 }
 
 /// Each message is a call of its own. The sender has to respect the connection's window.
@@ -246,14 +326,19 @@ pub fn grpc(bodies: &[Vec<u8>], dice: &mut Dice) -> Frames {
     let headers = headers.map(|(name, value)| [vec![0], sized(name, 1), sized(value, 1)].concat());
     let calls = || (1..).step_by(2).zip(bodies);
 
-    let mut frames = vec![b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(), http2_frame(4, 0, 0, b"")];
+    let mut frames = vec![
+        b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(),
+        http2_frame(4, 0, 0, b""),
+    ];
     frames.extend(calls().map(|(stream, _)| http2_frame(1, 4, stream, &headers.concat())));
     frames.extend(dice.interleave(calls().map(|(stream, body)| {
         let topic = field(1, &field(2, TOPIC.as_bytes()));
         let id_and_type = [field(3, b"id"), vec![6 << 3, 1]].concat();
         let message = [topic, field(3, &id_and_type), field(4, body)].concat();
         let request = [vec![0], sized(field(1, &message), 4)].concat();
-        let parts = request.chunks(GRPC_PART_BYTES).map(|part| http2_frame(0, 0, stream, part));
+        let parts = request
+            .chunks(GRPC_PART_BYTES)
+            .map(|part| http2_frame(0, 0, stream, part));
         parts.chain([http2_frame(0, 1, stream, b"")]).collect()
     })));
     frames

@@ -29,15 +29,32 @@ enum Kind {
 
 /// A broker with all protocols, whose reserve has room for one message.
 fn start(name: &str) -> Target {
-    let listeners = ["amqp", "stomp", "mqtt", "nats", "http", "rocketmq", "rocketmq.remoting"]
-        .map(|protocol| format!("{protocol}.listeners=127.0.0.1:0"));
+    let listeners = [
+        "amqp",
+        "stomp",
+        "mqtt",
+        "nats",
+        "http",
+        "rocketmq",
+        "rocketmq.remoting",
+    ]
+    .map(|protocol| format!("{protocol}.listeners=127.0.0.1:0"));
     let rule = format!("mqtt.rules={TOPIC}/={TOPIC}");
-    let mut settings =
-        vec!["queued.max.request.bytes=3145728", "socket.request.max.bytes=1048576", &rule];
+    let mut settings = vec![
+        "queued.max.request.bytes=3145728",
+        "socket.request.max.bytes=1048576",
+        &rule,
+    ];
     settings.extend(listeners.iter().map(String::as_str));
 
     let target = Target::start(name, &settings);
-    target.run(&["service", "declare", &format!("{TOPIC}.>"), "--topic", TOPIC]);
+    target.run(&[
+        "service",
+        "declare",
+        &format!("{TOPIC}.>"),
+        "--topic",
+        TOPIC,
+    ]);
     let (declare, answer) = protocols::amqp_declare();
     let mut peer = target.connect_to("amqp");
     assert!(peer.send(&declare));
@@ -48,7 +65,12 @@ fn start(name: &str) -> Target {
 /// Reads until `wanted` has come so many times.
 fn read_until(peer: &mut Peer, wanted: &[u8], count: usize) {
     let mut got = Vec::new();
-    while got.windows(wanted.len()).filter(|window| *window == wanted).count() < count {
+    while got
+        .windows(wanted.len())
+        .filter(|window| *window == wanted)
+        .count()
+        < count
+    {
         let mut byte = [0];
         let read = peer.stream.read_exact(&mut byte);
         assert!(read.is_ok(), "{read:?} after {}", got.escape_ascii());
@@ -69,7 +91,9 @@ fn has_metric(target: &Target, sample: &str) -> bool {
 }
 
 fn stored(target: &Target) -> usize {
-    let answer = target.connect().call::<FetchRequest>(BY_NAME, &fetch(TOPIC, 0, 1));
+    let answer = target
+        .connect()
+        .call::<FetchRequest>(BY_NAME, &fetch(TOPIC, 0, 1));
     usize::try_from(answer.responses[0].partitions[0].high_watermark).unwrap()
 }
 
@@ -77,7 +101,10 @@ fn stored(target: &Target) -> usize {
 fn send_slowly(peer: &mut Peer, frames: &Frames, dice: &mut Dice) {
     for frame in frames {
         let cut = dice.below(2) * dice.below(frame.len());
-        for part in frame[..cut].chunks(100_000).chain(frame[cut..].chunks(200_000)) {
+        for part in frame[..cut]
+            .chunks(100_000)
+            .chain(frame[cut..].chunks(200_000))
+        {
             assert!(peer.send(part), "the broker has closed the connection");
             std::thread::sleep(Duration::from_millis(dice.below(8) as u64));
         }
@@ -175,13 +202,19 @@ fn while_all_publishers_keep_sending_all_messages_are_stored() {
             let publishing = move || publish(target, kind, &bodies, &mut dice);
             publishers.push(thread.spawn_scoped(scope, publishing).unwrap());
         }
-        publishers.into_iter().map(|publisher| publisher.join().unwrap()).collect()
+        publishers
+            .into_iter()
+            .map(|publisher| publisher.join().unwrap())
+            .collect()
     });
 
-    target.wait_until("all messages are stored", |target| stored(target) == expected);
+    target.wait_until("all messages are stored", |target| {
+        stored(target) == expected
+    });
     drop(open);
-    target
-        .wait_until("all memory is back", |target| has_metric(target, "walser_in_flight_bytes 0"));
+    target.wait_until("all memory is back", |target| {
+        has_metric(target, "walser_in_flight_bytes 0")
+    });
     target.expect_unharmed();
 }
 
@@ -195,7 +228,9 @@ fn hold_the_budget(target: &Target) -> Peer {
     assert!(holder.send(&frames.concat()));
     target.wait_until("the reserve is lent", |target| {
         let metrics = get(target, "/metrics");
-        let used = metrics.lines().find_map(|line| line.strip_prefix("walser_in_flight_bytes "));
+        let used = metrics
+            .lines()
+            .find_map(|line| line.strip_prefix("walser_in_flight_bytes "));
         used.unwrap().parse::<usize>().unwrap() > 3 << 20
     });
     holder
@@ -207,10 +242,23 @@ fn a_publisher_that_stalls_with_the_reserve_is_closed() {
     let before = stored(&target);
     let mut holder = hold_the_budget(&target);
 
-    let _other = publish(&target, Kind::Stomp, &[vec![b'x'; BODY_BYTES_MAX]], &mut Dice(0));
-    target.wait_until("the other message is stored", |target| stored(target) > before);
-    let end = holder.stream.read_to_end(&mut Vec::new()).map_err(|error| error.kind());
-    assert!(matches!(end, Ok(_) | Err(std::io::ErrorKind::ConnectionReset)), "{end:?}");
+    let _other = publish(
+        &target,
+        Kind::Stomp,
+        &[vec![b'x'; BODY_BYTES_MAX]],
+        &mut Dice(0),
+    );
+    target.wait_until("the other message is stored", |target| {
+        stored(target) > before
+    });
+    let end = holder
+        .stream
+        .read_to_end(&mut Vec::new())
+        .map_err(|error| error.kind());
+    assert!(
+        matches!(end, Ok(_) | Err(std::io::ErrorKind::ConnectionReset)),
+        "{end:?}"
+    );
     target.expect_unharmed();
 }
 
@@ -232,12 +280,16 @@ fn a_line_that_stands_still_is_reported_and_those_who_leave_it_are_noticed() {
     let (first, rest) = message.split_at(66_000);
     let mut waiter = target.connect_to("mqtt");
     assert!(waiter.send(first));
-    target.wait_until("it waits", |target| has_metric(target, "walser_memory_waiters 1"));
+    target.wait_until("it waits", |target| {
+        has_metric(target, "walser_memory_waiters 1")
+    });
     target.wait_until("health reports the standstill", is_reported);
 
     assert!(waiter.send(rest));
     waiter.shut();
-    target.wait_until("its last message is stored", |target| stored(target) > before);
+    target.wait_until("its last message is stored", |target| {
+        stored(target) > before
+    });
     target.wait_until("health recovers", |target| !is_reported(target));
     target.expect_unharmed();
 }

@@ -28,7 +28,10 @@ fn half_a_gigabyte_of_fetched_records_waits_without_memory() {
     target.expect_service();
     // File regions take no memory, and the socket limits what the kernel holds.
     let grown = target.resident().saturating_sub(idle);
-    assert!(grown <= 8 * MIB, "grew by {grown} bytes for answers that lie in files");
+    assert!(
+        grown <= 8 * MIB,
+        "grew by {grown} bytes for answers that lie in files"
+    );
 
     target.expect_peak(32 * MIB, "the four batches on their way in");
     // The broker waited and lost nothing: one of the readers receives all its responses.
@@ -36,7 +39,11 @@ fn half_a_gigabyte_of_fetched_records_waits_without_memory() {
     for correlation in 1..=64 {
         let answer = reader.answer::<FetchRequest>(BY_NAME, correlation);
         let records = answer.responses[0].partitions[0].records.as_ref().unwrap();
-        assert!(records.len() > 1_000_000, "answer {correlation} has {} bytes", records.len());
+        assert!(
+            records.len() > 1_000_000,
+            "answer {correlation} has {} bytes",
+            records.len()
+        );
     }
 
     drop(readers);
@@ -50,12 +57,23 @@ fn answers_in_memory_stay_within_the_budget() {
     // A budget of 16 MiB.
     let target = Target::start(
         "hostile-metadata",
-        &["queued.max.request.bytes=16777216", "socket.request.max.bytes=1048576", &rack],
+        &[
+            "queued.max.request.bytes=16777216",
+            "socket.request.max.bytes=1048576",
+            &rack,
+        ],
     );
     let idle = target.resident();
 
     // 340 connections with 200 responses of 30 KB each: 2 GB.
-    let ask = encoded(9, 1, &MetadataRequest { topics: None, ..MetadataRequest::default() });
+    let ask = encoded(
+        9,
+        1,
+        &MetadataRequest {
+            topics: None,
+            ..MetadataRequest::default()
+        },
+    );
     let many = ask.repeat(200);
     let mut readers: Vec<_> = (0..340).map(|_| target.connect()).collect();
     for reader in &mut readers {
@@ -71,7 +89,10 @@ fn answers_in_memory_stay_within_the_budget() {
     // that.
     let bound = 32 * MIB;
     println!("2 GB of answers: grew by {grown} bytes, may grow by {bound}");
-    assert!(grown <= bound, "grew by {grown} bytes for answers nobody takes");
+    assert!(
+        grown <= bound,
+        "grew by {grown} bytes for answers nobody takes"
+    );
     target.wait_until("those who take nothing are cut", |target| {
         target.log().contains("does not read its answers")
     });

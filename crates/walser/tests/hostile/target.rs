@@ -52,7 +52,14 @@ impl Target {
             }
         });
 
-        let mut target = Target { broker, idle: 0, own: 0, log, reader, _sandbox: sandbox };
+        let mut target = Target {
+            broker,
+            idle: 0,
+            own: 0,
+            log,
+            reader,
+            _sandbox: sandbox,
+        };
         target.own = target.sockets();
         target.broker.out(&["topic", "create", TOPIC]);
         target.expect_service();
@@ -67,8 +74,18 @@ impl Target {
 
     /// Connects to the address that follows `listener` in the broker's greeting.
     pub fn connect_to(&self, listener: &str) -> Peer {
-        let address = self.broker.greeting.lines().find_map(|line| line.strip_prefix(listener));
-        Peer::connect(address.unwrap().trim().trim_start_matches("http://").trim_end_matches('/'))
+        let address = self
+            .broker
+            .greeting
+            .lines()
+            .find_map(|line| line.strip_prefix(listener));
+        Peer::connect(
+            address
+                .unwrap()
+                .trim()
+                .trim_start_matches("http://")
+                .trim_end_matches('/'),
+        )
     }
 
     /// Runs a command of the command line, which has to succeed.
@@ -85,9 +102,15 @@ impl Target {
     pub fn open_files_limits(&self) -> (String, String) {
         let path = format!("/proc/{}/limits", self.broker.pid());
         let limits = std::fs::read_to_string(path).unwrap();
-        let line = limits.lines().find(|line| line.starts_with("Max open files")).unwrap();
+        let line = limits
+            .lines()
+            .find(|line| line.starts_with("Max open files"))
+            .unwrap();
         let mut words = line.split_whitespace().skip(3);
-        (words.next().unwrap().to_owned(), words.next().unwrap().to_owned())
+        (
+            words.next().unwrap().to_owned(),
+            words.next().unwrap().to_owned(),
+        )
     }
 
     /// Peak resident memory in bytes.
@@ -98,7 +121,10 @@ impl Target {
     fn status(&self, field: &str) -> u64 {
         let path = format!("/proc/{}/status", self.broker.pid());
         let status = std::fs::read_to_string(path).expect("the broker is gone");
-        let line = status.lines().find_map(|line| line.strip_prefix(field)).unwrap();
+        let line = status
+            .lines()
+            .find_map(|line| line.strip_prefix(field))
+            .unwrap();
         let kib: u64 = line.trim().trim_end_matches(" kB").parse().unwrap();
         kib * 1024
     }
@@ -112,7 +138,9 @@ impl Target {
         let open = std::fs::read_dir(format!("/proc/{}/fd", self.broker.pid())).unwrap();
         // A socket may close between the two calls.
         let kinds = open.filter_map(|entry| std::fs::read_link(entry.ok()?.path()).ok());
-        kinds.filter(|kind| kind.to_string_lossy().starts_with("socket:")).count()
+        kinds
+            .filter(|kind| kind.to_string_lossy().starts_with("socket:"))
+            .count()
     }
 
     /// The log so far.
@@ -129,7 +157,12 @@ impl Target {
         let answer = client.call::<FetchRequest>(BY_NAME, &fetch(TOPIC, offset, 1 << 20));
         let partition = &answer.responses[0].partitions[0];
         assert_eq!(partition.error_code, 0);
-        assert!(partition.records.as_ref().is_some_and(|records| !records.is_empty()));
+        assert!(
+            partition
+                .records
+                .as_ref()
+                .is_some_and(|records| !records.is_empty())
+        );
     }
 
     /// Waits until the condition holds.
@@ -137,7 +170,11 @@ impl Target {
         let clock = env::Env::system().clock;
         let began = clock.monotonic();
         while !is_so(self) {
-            assert!(clock.monotonic() - began < PATIENCE, "never: {what}\n{}", self.log());
+            assert!(
+                clock.monotonic() - began < PATIENCE,
+                "never: {what}\n{}",
+                self.log()
+            );
             std::thread::sleep(Duration::from_millis(20));
         }
     }
@@ -151,13 +188,22 @@ impl Target {
             mib(grown),
             mib(bound)
         );
-        assert!(grown <= bound, "grew by {:.1} MiB, more than {why}", mib(grown));
+        assert!(
+            grown <= bound,
+            "grew by {:.1} MiB, more than {why}",
+            mib(grown)
+        );
     }
 
     /// Checks that the broker serves a client, stops cleanly and logged nothing unexpected.
     pub fn expect_unharmed(self) {
         self.expect_service();
-        let Target { broker, log, reader, .. } = self;
+        let Target {
+            broker,
+            log,
+            reader,
+            ..
+        } = self;
         assert_eq!(broker.stop(), Some(0), "{}", log.lock().unwrap());
         reader.join().unwrap();
         let log = log.lock().unwrap();

@@ -20,7 +20,10 @@ impl Site {
         static NUMBER: AtomicU32 = AtomicU32::new(240);
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
         let net = format!("127.{}.{number}", 16 + std::process::id() % 200);
-        Site { sandbox: Sandbox::new("certificates"), net }
+        Site {
+            sandbox: Sandbox::new("certificates"),
+            net,
+        }
     }
 
     fn address(&self, node: u8) -> String {
@@ -29,7 +32,9 @@ impl Site {
 
     fn command(&self, line: &str) -> Command {
         let mut command = walser();
-        command.args(line.split_whitespace()).current_dir(self.sandbox.path(""));
+        command
+            .args(line.split_whitespace())
+            .current_dir(self.sandbox.path(""));
         command.env("WALSER_BOOTSTRAP_SERVER", self.address(1));
         command
     }
@@ -66,7 +71,10 @@ impl Site {
     #[track_caller]
     fn refuses(&self, line: &str, reason: &str) {
         let done = self.run(line);
-        assert!(done.code != 0 && done.err.contains(reason), "{line}: {done:?}");
+        assert!(
+            done.code != 0 && done.err.contains(reason),
+            "{line}: {done:?}"
+        );
     }
 
     fn on_all(&self, line: &str) {
@@ -91,7 +99,10 @@ impl Site {
 
     /// The id of the key of a file's first certificate.
     fn key(&self, file: &str) -> String {
-        self.first_certificate(file)["key"].as_str().unwrap().to_owned()
+        self.first_certificate(file)["key"]
+            .as_str()
+            .unwrap()
+            .to_owned()
     }
 
     /// Waits for the periodic pass in which a node stores a revocation, and closes the connections with that key.
@@ -107,13 +118,21 @@ impl Site {
     /// Whether a node answers the holder of a certificate, as a client or as a node.
     fn admits(&self, node: u8, certificate: &str) -> bool {
         let login = login(certificate);
-        self.run(&format!("cert revoked -b {} {login}", self.address(node))).code == 0
+        self.run(&format!("cert revoked -b {} {login}", self.address(node)))
+            .code
+            == 0
     }
 
     /// A producer of the topic `t` that stays connected until its input ends.
     fn producer(&self, certificate: &str) -> Producer {
         let mut command = self.command(&format!("topic produce t {}", login(certificate)));
-        Producer(command.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap())
+        Producer(
+            command
+                .stdin(Stdio::piped())
+                .stdout(Stdio::null())
+                .spawn()
+                .unwrap(),
+        )
     }
 
     fn records(&self, certificate: &str) -> Vec<String> {
@@ -146,27 +165,40 @@ impl Drop for Producer {
 fn a_new_authority_locks_out_the_old_one_without_a_restart() {
     let site = Site::new();
     let _nodes = site.start_three();
-    site.out(&format!("topic create t --replication-factor 3 {}", login("admin.pem")));
+    site.out(&format!(
+        "topic create t --replication-factor 3 {}",
+        login("admin.pem")
+    ));
     site.copy("3/security/node.pem", "leaked-node.pem");
     let old_token = site.out("cluster token --data-dir 1");
     let mut leaked = site.producer("admin.pem");
     leaked.send("before");
-    until("the first record", || site.records("admin.pem") == ["before"]);
+    until("the first record", || {
+        site.records("admin.pem") == ["before"]
+    });
 
     site.out("cert authority create new.pem");
     site.refuses("cert authority use new.pem --data-dir 1", "does not trust");
     site.out("cert authority trust new.pem --data-dir 1");
     site.refuses("cert authority use new.pem --data-dir 1", "does not accept");
     site.on_all("cert authority trust new.pem");
-    site.refuses("cert authority finish new.pem --data-dir 1", "this node does not use");
+    site.refuses(
+        "cert authority finish new.pem --data-dir 1",
+        "this node does not use",
+    );
 
     site.out("cert authority use new.pem --data-dir 1");
-    site.refuses("cert authority finish new.pem --data-dir 1", "does not use that CA");
+    site.refuses(
+        "cert authority finish new.pem --data-dir 1",
+        "does not use that CA",
+    );
     site.on_all("cert authority use new.pem");
     site.out("cert issue admin new-admin.pem --data-dir 2");
     let mut renewed = site.producer("new-admin.pem");
     leaked.send("during");
-    until("both authorities count", || site.records("new-admin.pem") == ["before", "during"]);
+    until("both authorities count", || {
+        site.records("new-admin.pem") == ["before", "during"]
+    });
     assert!(site.admits(2, "leaked-node.pem"));
 
     site.on_all("cert authority finish new.pem");
@@ -176,12 +208,20 @@ fn a_new_authority_locks_out_the_old_one_without_a_restart() {
     }
     leaked.send("stolen");
     renewed.send("after");
-    until("the last record", || site.records("new-admin.pem").contains(&"after".to_owned()));
+    until("the last record", || {
+        site.records("new-admin.pem").contains(&"after".to_owned())
+    });
     assert_eq!(site.records("new-admin.pem"), ["before", "during", "after"]);
 
-    let joining = format!("start --data-dir 4 --listen {} --join {old_token}", site.address(4));
+    let joining = format!(
+        "start --data-dir 4 --listen {} --join {old_token}",
+        site.address(4)
+    );
     site.refuses(&joining, "cannot join");
-    assert!(site.read("2/security/audit.log").contains("ChangeAuthority"));
+    assert!(
+        site.read("2/security/audit.log")
+            .contains("ChangeAuthority")
+    );
 }
 
 #[test]
@@ -194,15 +234,28 @@ fn a_revoked_key_is_refused_and_its_connections_end() {
     site.out("cert issue app app.pem --data-dir 1");
     let mut leaked = site.producer("leaked.pem");
     leaked.send("before");
-    until("the first record", || site.records("admin.pem") == ["before"]);
+    until("the first record", || {
+        site.records("admin.pem") == ["before"]
+    });
 
     let key = site.key("leaked.pem");
-    until("the audit log has the key", || site.read("1/security/audit.log").contains(&key));
-    site.refuses(&format!("cert revoke {key} {}", login("app.pem")), "lacks the permission");
-    site.refuses(&format!("cert revoke 1/security/ca.pem {admin}"), "cannot be revoked");
+    until("the audit log has the key", || {
+        site.read("1/security/audit.log").contains(&key)
+    });
+    site.refuses(
+        &format!("cert revoke {key} {}", login("app.pem")),
+        "lacks the permission",
+    );
+    site.refuses(
+        &format!("cert revoke 1/security/ca.pem {admin}"),
+        "cannot be revoked",
+    );
     let authority = site.first_certificate("1/security/ca.pem");
     let authority_key = authority["key"].as_str().unwrap();
-    site.refuses(&format!("cert revoke {authority_key} {admin}"), "cannot be revoked");
+    site.refuses(
+        &format!("cert revoke {authority_key} {admin}"),
+        "cannot be revoked",
+    );
     assert!(site.admits(1, "leaked.pem"));
 
     site.copy("2/security/node.pem", "leaked-node.pem");
@@ -212,8 +265,15 @@ fn a_revoked_key_is_refused_and_its_connections_end() {
     for target in ["leaked-node.pem", "leaked.pem"] {
         site.out(&format!("cert revoke {target} {admin}"));
     }
-    assert!(site.out(&format!("cert revoked {admin}")).contains("CN=walser-node"));
-    assert_ne!(site.key("2/security/node.pem"), node_key, "node 2 could be locked out");
+    assert!(
+        site.out(&format!("cert revoked {admin}"))
+            .contains("CN=walser-node")
+    );
+    assert_ne!(
+        site.key("2/security/node.pem"),
+        node_key,
+        "node 2 could be locked out"
+    );
 
     nodes.pop().unwrap().stop();
     nodes.push(site.launch(3, "").ready());
@@ -227,16 +287,24 @@ fn a_revoked_key_is_refused_and_its_connections_end() {
     let mut honest = site.producer("admin.pem");
     leaked.send("stolen");
     honest.send("after");
-    until("the last record", || site.records("admin.pem").contains(&"after".to_owned()));
+    until("the last record", || {
+        site.records("admin.pem").contains(&"after".to_owned())
+    });
     assert_eq!(site.records("admin.pem"), ["before", "after"]);
 
     // Alone, a node waits for its cluster and has not read the metadata.
     drop(nodes);
     let _waiting = site.launch(3, "");
     let status = |certificate| {
-        site.run(&format!("cluster status -b {} {}", site.address(3), login(certificate)))
+        site.run(&format!(
+            "cluster status -b {} {}",
+            site.address(3),
+            login(certificate)
+        ))
     };
-    until("it says whom it waits for", || status("1/security/node.pem").out.contains("Node 1 at"));
+    until("it says whom it waits for", || {
+        status("1/security/node.pem").out.contains("Node 1 at")
+    });
     assert!(!status("leaked-node.pem").out.contains("Node 1 at"));
 
     site.out("cert authority create new.pem");
@@ -245,9 +313,13 @@ fn a_revoked_key_is_refused_and_its_connections_end() {
         site.on_all(&format!("cert authority {step} new.pem --force"));
     }
     site.out("cert renew --data-dir 1");
-    until("it follows the authority", || status("1/security/node.pem").out.contains("Node 1 at"));
+    until("it follows the authority", || {
+        status("1/security/node.pem").out.contains("Node 1 at")
+    });
     // The node polls its files, so it can still be at a step that trusts both authorities.
-    until("it refuses the old authority", || !status("old-node.pem").out.contains("Node 1 at"));
+    until("it refuses the old authority", || {
+        !status("old-node.pem").out.contains("Node 1 at")
+    });
     assert!(status("1/security/node.pem").out.contains("Node 1 at"));
 }
 
@@ -259,7 +331,10 @@ fn revoking_tokens_needs_the_permission_and_no_stored_user() {
     site.out("cert issue app app.pem --data-dir 1");
     let admin = login("admin.pem");
 
-    site.refuses(&format!("user revoke-tokens app {}", login("app.pem")), "lacks the permission");
+    site.refuses(
+        &format!("user revoke-tokens app {}", login("app.pem")),
+        "lacks the permission",
+    );
     site.refuses(&format!("user revoke-tokens {admin}"), "required");
     for whose in ["app", "--all"] {
         let out = site.out(&format!("user revoke-tokens {whose} {admin}"));
@@ -273,14 +348,20 @@ fn a_mirror_copies_revocations_except_those_of_its_own_nodes() {
     let site = Site::new();
     site.out("cert authority create authority.pem");
     let settings = "--set cluster.authority.location=authority.pem --set mirror.sources.dir=.";
-    let _clusters = [1, 2].map(|node| site.launch(node, settings)).map(Launched::ready);
-    let _joined = site.launch(3, &format!("{settings} --join {}", site.address(2))).ready();
+    let _clusters = [1, 2]
+        .map(|node| site.launch(node, settings))
+        .map(Launched::ready);
+    let _joined = site
+        .launch(3, &format!("{settings} --join {}", site.address(2)))
+        .ready();
     site.out("cert issue admin admin.pem --data-dir 1");
     site.out("cert issue admin leaked.pem --data-dir 1");
     site.out("cert issue mirror mirror.pem --data-dir 1");
     let admin = login("admin.pem");
     for action in ["describe", "describe-configs"] {
-        site.out(&format!("acl allow mirror --cluster --action {action} {admin}"));
+        site.out(&format!(
+            "acl allow mirror --cluster --action {action} {admin}"
+        ));
     }
 
     let source = format!(
@@ -289,7 +370,10 @@ fn a_mirror_copies_revocations_except_those_of_its_own_nodes() {
         site.address(1)
     );
     site.sandbox.write("main.properties", &source);
-    site.out(&format!("mirror create main --topics t --acls -b {} {admin}", site.address(2)));
+    site.out(&format!(
+        "mirror create main --topics t --acls -b {} {admin}",
+        site.address(2)
+    ));
     assert!(site.admits(2, "leaked.pem"));
 
     site.out(&format!("cert revoke leaked.pem {admin}"));
@@ -300,8 +384,13 @@ fn a_mirror_copies_revocations_except_those_of_its_own_nodes() {
     // The directory `3` holds node 2 of the target. It is not the controller, which runs the rounds of the mirror.
     let node_key = site.key("3/security/node.pem");
     site.out(&format!("cert revoke 3/security/node.pem {admin}"));
-    let on_target = |line: &str| site.run(&format!("{line} -b {} {admin}", site.address(2))).out;
-    until("the mirror reports the key", || on_target("mirror status").contains("node 2 uses it"));
+    let on_target = |line: &str| {
+        site.run(&format!("{line} -b {} {admin}", site.address(2)))
+            .out
+    };
+    until("the mirror reports the key", || {
+        on_target("mirror status").contains("node 2 uses it")
+    });
     assert!(!on_target("cert revoked").contains(&node_key));
 
     // After a promotion, no round would copy the key.
@@ -311,7 +400,9 @@ fn a_mirror_copies_revocations_except_those_of_its_own_nodes() {
 
     site.out("cert renew --data-dir 3");
     site.until_enforced(2, &node_key);
-    until("the promotion ends", || on_target("mirror status").contains("promoted"));
+    until("the promotion ends", || {
+        on_target("mirror status").contains("promoted")
+    });
 }
 
 #[test]
@@ -320,13 +411,17 @@ fn a_check_counts_the_partitions_that_its_user_may_not_see() {
     let mut nodes = site.start_three();
     let admin = login("admin.pem");
     site.out(&format!("topic create t --replication-factor 3 {admin}"));
-    site.out(&format!("acl allow rollout --cluster --action describe {admin}"));
+    site.out(&format!(
+        "acl allow rollout --cluster --action describe {admin}"
+    ));
     site.out("cert issue rollout rollout.pem --data-dir 1");
     let check = format!("cluster check --in-sync {}", login("rollout.pem"));
     site.out(&format!("{check} --wait 30"));
 
     nodes.pop().unwrap().stop();
-    until("the check fails", || site.run(&check).out.contains("Under-replicated partitions"));
+    until("the check fails", || {
+        site.run(&check).out.contains("Under-replicated partitions")
+    });
 }
 
 #[test]
@@ -337,26 +432,46 @@ fn nodes_with_the_same_authority_file_need_no_token_and_follow_it() {
     let settings = format!(
         "--join {members} --set cluster.authority.location=authority.pem --set ssl.certificate.hosts=lb.example"
     );
-    let nodes = [1, 2, 3].map(|node| site.launch(node, &settings)).map(Launched::ready);
+    let nodes = [1, 2, 3]
+        .map(|node| site.launch(node, &settings))
+        .map(Launched::ready);
     site.out("cert issue admin admin.pem --data-dir 3");
-    site.out(&format!("topic create t --replication-factor 3 {}", login("admin.pem")));
+    site.out(&format!(
+        "topic create t --replication-factor 3 {}",
+        login("admin.pem")
+    ));
     assert!(
-        site.first_certificate("2/security/node.pem")["hosts"].to_string().contains("lb.example")
+        site.first_certificate("2/security/node.pem")["hosts"]
+            .to_string()
+            .contains("lb.example")
     );
-    assert!(!site.sandbox.names("2/security").contains(&"ca-key.pem".to_owned()));
+    assert!(
+        !site
+            .sandbox
+            .names("2/security")
+            .contains(&"ca-key.pem".to_owned())
+    );
 
     site.out("cert renew --host added.example --data-dir 2");
     site.out("cert authority create new.pem");
-    site.refuses("cert authority trust new.pem --data-dir 1", "cluster.authority.location");
+    site.refuses(
+        "cert authority trust new.pem --data-dir 1",
+        "cluster.authority.location",
+    );
     site.copy("new.pem", "authority.pem");
     site.out("cert issue admin new-admin.pem --data-dir 3");
     for node in 1..=3 {
-        until("the new authority counts", || site.admits(node, "new-admin.pem"));
+        until("the new authority counts", || {
+            site.admits(node, "new-admin.pem")
+        });
         assert!(!site.admits(node, "admin.pem"), "node {node}");
     }
 
     let renewed = site.first_certificate("2/security/node.pem");
-    assert!(renewed["hosts"].to_string().contains("added.example"), "{renewed}");
+    assert!(
+        renewed["hosts"].to_string().contains("added.example"),
+        "{renewed}"
+    );
 
     drop(nodes);
     let without_setting = format!("start --data-dir 1 --listen {} --secure", site.address(1));

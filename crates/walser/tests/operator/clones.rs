@@ -29,7 +29,9 @@ fn objects(dir: &Path) -> BTreeSet<PathBuf> {
 fn uploaded_bytes(fleet: &Fleet) -> Option<u64> {
     let metrics = fleet.get(1, "/metrics?view=topics");
     let prefix = "walser_topic_bucket_bytes{topic=\"t\"} ";
-    metrics.lines().find_map(|line| line.strip_prefix(prefix)?.parse().ok())
+    metrics
+        .lines()
+        .find_map(|line| line.strip_prefix(prefix)?.parse().ok())
 }
 
 /// Writes one record, and waits until more than `bytes` are uploaded. Returns the new size.
@@ -68,7 +70,11 @@ fn clone_behind_by(uploads: usize) -> Fleet {
     for _ in 0..uploads {
         bytes = upload(&fleet, bytes);
     }
-    assert_eq!(fleet.problem(1, "bucket_ahead"), None, "a restart is no clone");
+    assert_eq!(
+        fleet.problem(1, "bucket_ahead"),
+        None,
+        "a restart is no clone"
+    );
     fleet.stop(1);
 
     fleet.restore_in_place(1);
@@ -83,7 +89,9 @@ fn check(uploads: usize) {
     until("the pause", || fleet.problem(1, "bucket_ahead").is_some());
 
     fleet.write(1, "t", 0..10);
-    until("the clone uploads", || objects(&bucket(&fleet)).len() > originals.len());
+    until("the clone uploads", || {
+        objects(&bucket(&fleet)).len() > originals.len()
+    });
     fleet.out(1, "topic alter t --config retention.ms=100");
     until("retention runs", || {
         let read = fleet.run(1, "topic consume t --from start");
@@ -101,7 +109,9 @@ fn check(uploads: usize) {
     fleet.out(1, "config set remote.storage.delete.paused=false");
     fleet.stop(1);
     fleet.start(&[1]);
-    until("the deletion", || objects(&bucket(&fleet)).is_disjoint(&originals));
+    until("the deletion", || {
+        objects(&bucket(&fleet)).is_disjoint(&originals)
+    });
     assert_eq!(fleet.problem(1, "bucket_ahead"), None);
 }
 
@@ -126,9 +136,16 @@ fn a_disk_in_a_new_place_deletes_no_object_until_it_is_adopted() {
     let uploaded = || has_records(&bucket(&fleet));
     fleet.out(1, "topic delete t --yes");
     env::thread::pause(std::time::Duration::from_secs(2));
-    assert!(uploaded(), "the clone has deleted the history of its original");
+    assert!(
+        uploaded(),
+        "the clone has deleted the history of its original"
+    );
 
-    assert_eq!(fleet.run(1, "cluster adopt").code, 2, "it needs a confirmation");
+    assert_eq!(
+        fleet.run(1, "cluster adopt").code,
+        2,
+        "it needs a confirmation"
+    );
     fleet.out(1, "cluster adopt --yes");
     until("the deletion", || !uploaded());
 }
@@ -136,5 +153,7 @@ fn a_disk_in_a_new_place_deletes_no_object_until_it_is_adopted() {
 /// Whether a folder of the bucket, or one below it, has an object with records.
 fn has_records(folder: &std::path::Path) -> bool {
     let entries = disk().read_dir(folder).unwrap_or_default();
-    entries.iter().any(|it| it.name.ends_with(".batches") || has_records(&folder.join(&it.name)))
+    entries
+        .iter()
+        .any(|it| it.name.ends_with(".batches") || has_records(&folder.join(&it.name)))
 }

@@ -42,11 +42,27 @@ struct Consumer {
 /// A frame of AMQP 1.0 with so many encoded fields.
 fn performative(code: u8, count: u8, fields: &[u8]) -> Vec<u8> {
     let body = described(code, count, fields);
-    [&u32::try_from(8 + body.len()).unwrap().to_be_bytes()[..], b"\x02\0\0\0", &body].concat()
+    [
+        &u32::try_from(8 + body.len()).unwrap().to_be_bytes()[..],
+        b"\x02\0\0\0",
+        &body,
+    ]
+    .concat()
 }
 
 fn described(code: u8, count: u8, fields: &[u8]) -> Vec<u8> {
-    [&[0, 0x53, code, 0xc0, u8::try_from(fields.len() + 1).unwrap(), count], fields].concat()
+    [
+        &[
+            0,
+            0x53,
+            code,
+            0xc0,
+            u8::try_from(fields.len() + 1).unwrap(),
+            count,
+        ],
+        fields,
+    ]
+    .concat()
 }
 
 fn short(text: &str) -> Vec<u8> {
@@ -57,11 +73,19 @@ fn short(text: &str) -> Vec<u8> {
 fn payloads(mut bytes: &[u8]) -> Vec<u8> {
     let mut all = Vec::new();
     while let [_, len, rest @ ..] = bytes {
-        let width = [2, 8].get(usize::from(*len).wrapping_sub(126)).map_or(0, |it| *it);
-        let Some((long, rest)) = rest.split_at_checked(width) else { break };
-        let long = long.iter().fold(0, |sum, byte| sum << 8 | usize::from(*byte));
+        let width = [2, 8]
+            .get(usize::from(*len).wrapping_sub(126))
+            .map_or(0, |it| *it);
+        let Some((long, rest)) = rest.split_at_checked(width) else {
+            break;
+        };
+        let long = long
+            .iter()
+            .fold(0, |sum, byte| sum << 8 | usize::from(*byte));
         let len = if width == 0 { usize::from(*len) } else { long };
-        let Some((payload, rest)) = rest.split_at_checked(len) else { break };
+        let Some((payload, rest)) = rest.split_at_checked(len) else {
+            break;
+        };
         all.extend(payload);
         bytes = rest;
     }
@@ -71,7 +95,10 @@ fn payloads(mut bytes: &[u8]) -> Vec<u8> {
 /// The numbers of the messages whose last byte is there. `end` follows each body.
 fn numbers(bytes: &[u8], end: &[u8]) -> Vec<usize> {
     let number = |it: &[u8]| {
-        let digits = it.strip_prefix(b"xx[")?.strip_suffix(end)?.strip_suffix(b"]")?;
+        let digits = it
+            .strip_prefix(b"xx[")?
+            .strip_suffix(end)?
+            .strip_suffix(b"]")?;
         str::from_utf8(digits).ok()?.parse().ok()
     };
     bytes.windows(8 + end.len()).filter_map(number).collect()
@@ -81,7 +108,9 @@ fn fill(fleet: &Fleet, queue: &str, numbers: std::ops::Range<usize>) {
     let mut line = Line::stomp(fleet, 1);
     let padding = "x".repeat(1_000);
     for number in numbers {
-        line.send(format!("SEND\ndestination:/queue/{queue}\n\n{padding}[{number:04}]\0"));
+        line.send(format!(
+            "SEND\ndestination:/queue/{queue}\n\n{padding}[{number:04}]\0"
+        ));
     }
     line.send("DISCONNECT\nreceipt:r\n\n\0");
     line.expect("RECEIPT");
@@ -114,11 +143,19 @@ impl Consumer {
         match self.way {
             Way::Stomp | Way::WebSocket => {
                 let period = if has_heartbeats { 2_000 } else { 0 };
-                self.say(&format!("CONNECT\naccept-version:1.2\nheart-beat:{period},0\n\n\0"));
-                self.say(&format!("SUBSCRIBE\nid:1\ndestination:/queue/{queue}\n\n\0"));
+                self.say(&format!(
+                    "CONNECT\naccept-version:1.2\nheart-beat:{period},0\n\n\0"
+                ));
+                self.say(&format!(
+                    "SUBSCRIBE\nid:1\ndestination:/queue/{queue}\n\n\0"
+                ));
             }
             Way::Amqp091 => {
-                line.frame(1, 1, &[b"\0\x3c\0\x14\0\0", &short(&queue), b"\x01t\x02\0\0\0\0"]);
+                line.frame(
+                    1,
+                    1,
+                    &[b"\0\x3c\0\x14\0\0", &short(&queue), b"\x01t\x02\0\0\0\0"],
+                );
             }
             Way::Amqp10 => {
                 let address = [b"\xa1", &short(&format!("/queues/{queue}"))[..]].concat();
@@ -138,7 +175,10 @@ impl Consumer {
     fn say(&mut self, frame: &str) {
         let mut bytes = frame.as_bytes().to_vec();
         if self.way == Way::WebSocket {
-            bytes.splice(..0, [0x81, 0x80 | u8::try_from(frame.len()).unwrap(), 0, 0, 0, 0]);
+            bytes.splice(
+                ..0,
+                [0x81, 0x80 | u8::try_from(frame.len()).unwrap(), 0, 0, 0, 0],
+            );
         }
         self.line.send(bytes);
     }
@@ -174,7 +214,9 @@ impl Consumer {
     /// Reads all that comes. Returns its queue, and the numbers of the messages.
     fn read(mut self) -> (String, Vec<usize>) {
         // The node's last message of a WebSocket says that it closes.
-        let bytes = self.line.read_up_to((self.way == Way::WebSocket).then_some(b"\x88\0"));
+        let bytes = self
+            .line
+            .read_up_to((self.way == Way::WebSocket).then_some(b"\x88\0"));
         let seen = match self.way {
             Way::Stomp => numbers(&bytes, b"\0"),
             Way::WebSocket => numbers(&payloads(&bytes), b"\0"),
@@ -187,7 +229,11 @@ impl Consumer {
 
 /// Empties the queue. Describes what is wrong, if anything is.
 fn judge(fleet: &Fleet, (queue, mut seen): (String, Vec<usize>)) -> Option<String> {
-    assert!((1..COUNT).contains(&seen.len()), "{queue} has got {} messages", seen.len());
+    assert!(
+        (1..COUNT).contains(&seen.len()),
+        "{queue} has got {} messages",
+        seen.len()
+    );
     let mut line = Line::stomp(fleet, 1);
     line.send(format!("SUBSCRIBE\nid:1\ndestination:/queue/{queue}\n\n\0"));
     let mut distinct = BTreeSet::from_iter(seen.clone());
@@ -214,13 +260,18 @@ fn each<T: Send, U: Send>(all: impl IntoIterator<Item = T>, run: impl Fn(T) -> U
 
 fn check(way: Way, endings: &[Ending]) {
     let fleet = Fleet::of(1, &[PROTOCOLS]);
-    let cases =
-        endings.iter().flat_map(|it| [(*it, LONG_PAUSE), (*it, Duration::from_millis(300))]);
+    let cases = endings
+        .iter()
+        .flat_map(|it| [(*it, LONG_PAUSE), (*it, Duration::from_millis(300))]);
     let faults = each(cases, |(ending, delay)| {
         let queue = format!("{way:?}-{ending:?}-{}", delay.as_secs());
         let mut consumer = Consumer::paused(&fleet, way, queue, ending == Ending::Silence);
         consumer.end(ending);
-        pause(if ending == Ending::Silence { delay + LONG_PAUSE } else { delay });
+        pause(if ending == Ending::Silence {
+            delay + LONG_PAUSE
+        } else {
+            delay
+        });
         consumer.beat();
         judge(&fleet, consumer.read())
     });
@@ -229,7 +280,10 @@ fn check(way: Way, endings: &[Ending]) {
 
 #[test]
 fn no_end_of_a_stomp_consumer_loses_or_doubles() {
-    check(Way::Stomp, &[Ending::Cancel, Ending::Connection, Ending::Silence]);
+    check(
+        Way::Stomp,
+        &[Ending::Cancel, Ending::Connection, Ending::Silence],
+    );
 }
 
 #[test]
@@ -239,12 +293,18 @@ fn no_end_of_a_consumer_on_a_websocket_loses_or_doubles() {
 
 #[test]
 fn no_end_of_an_amqp_091_consumer_loses_or_doubles() {
-    check(Way::Amqp091, &[Ending::Cancel, Ending::Channel, Ending::Connection]);
+    check(
+        Way::Amqp091,
+        &[Ending::Cancel, Ending::Channel, Ending::Connection],
+    );
 }
 
 #[test]
 fn no_end_of_an_amqp_10_consumer_loses_or_doubles() {
-    check(Way::Amqp10, &[Ending::Cancel, Ending::Channel, Ending::Connection]);
+    check(
+        Way::Amqp10,
+        &[Ending::Cancel, Ending::Channel, Ending::Connection],
+    );
 }
 
 #[test]
@@ -252,7 +312,9 @@ fn a_stop_neither_loses_nor_doubles() {
     let mut fleet = Fleet::of(1, &[PROTOCOLS]);
     let ways = [Way::Stomp, Way::WebSocket, Way::Amqp091, Way::Amqp10];
     let [early, late] = ["early", "late"].map(|when| {
-        each(ways, |way| Consumer::paused(&fleet, way, format!("{way:?}-{when}"), false))
+        each(ways, |way| {
+            Consumer::paused(&fleet, way, format!("{way:?}-{when}"), false)
+        })
     });
 
     // Some send a heartbeat and read while the node stops, and the others read after its end.

@@ -8,7 +8,8 @@ use crate::support::disk;
 /// a high watermark above 10.
 fn rolled_back(settings: &str, old: &[i32]) -> Fleet {
     let mut fleet = three(settings);
-    old.iter().for_each(|&node| fleet.freeze(node, |fleet| fleet.back_up(node)));
+    old.iter()
+        .for_each(|&node| fleet.freeze(node, |fleet| fleet.back_up(node)));
     fleet.until_whole(1, 3);
     fleet.write(1, "t", 10..20);
     fleet.kill(&[1, 2, 3]);
@@ -22,7 +23,11 @@ fn rolled_back(settings: &str, old: &[i32]) -> Fleet {
 
 #[test]
 fn after_a_crash_of_all_the_longest_log_leads() {
-    for (intact, old, settings) in [(1, 2, ""), (2, 1, ""), (3, 1, "--config durability=relaxed")] {
+    for (intact, old, settings) in [
+        (1, 2, ""),
+        (2, 1, ""),
+        (3, 1, "--config durability=relaxed"),
+    ] {
         let mut fleet = rolled_back(settings, &[old]);
         fleet.start(&[intact, old]);
         fleet.until_holds(old, "t", 0..20);
@@ -42,8 +47,12 @@ fn a_replica_that_missed_the_comparison_keeps_what_it_cuts() {
 fn a_leader_that_cannot_open_its_log_gives_way() {
     let mut fleet = three("");
     let [leader, second, third] = fleet.replicas("t");
-    [third, second, leader].into_iter().for_each(|node| fleet.stop(node));
-    disk().remove_dir_all(&fleet.folder(leader).join("t-0")).unwrap();
+    [third, second, leader]
+        .into_iter()
+        .for_each(|node| fleet.stop(node));
+    disk()
+        .remove_dir_all(&fleet.folder(leader).join("t-0"))
+        .unwrap();
     fleet.start(&[1, 2, 3]);
     fleet.until_holds(second, "t", 0..10);
 }
@@ -68,7 +77,11 @@ fn an_old_disk_beside_that_of_the_metadata_does_not_lead() {
     fleet.stop(first);
     fleet.restore_records(first);
     fleet.start(&[first]);
-    assert!(fleet.problem(first, "no_safe_leader").is_some(), "{}", fleet.status(first));
+    assert!(
+        fleet.problem(first, "no_safe_leader").is_some(),
+        "{}",
+        fleet.status(first)
+    );
 
     fleet.start(&[second]);
     fleet.out(first, "topic recover t --yes");
@@ -88,7 +101,9 @@ fn back_from_a_snapshot_beside_a_node_that_is_behind(settings: &str) -> Fleet {
     until("node 2 saves its high watermark", || {
         let path = fleet.folder(2).join("high-watermarks");
         let saved = disk().read(&path, 1 << 20).unwrap_or_default();
-        saved.windows(entry_end.len()).any(|bytes| bytes == entry_end.as_slice())
+        saved
+            .windows(entry_end.len())
+            .any(|bytes| bytes == entry_end.as_slice())
     });
     fleet.kill(&[1, 2]);
     fleet.restore_unnoticed(1);
@@ -96,7 +111,9 @@ fn back_from_a_snapshot_beside_a_node_that_is_behind(settings: &str) -> Fleet {
     fleet.start(&[1, 3]);
     env::thread::pause(std::time::Duration::from_secs(2));
     until("it waits for node 2", || {
-        fleet.problem(1, "offline").is_some_and(|it| it.contains("node 2"))
+        fleet
+            .problem(1, "offline")
+            .is_some_and(|it| it.contains("node 2"))
     });
     fleet
 }
@@ -115,7 +132,11 @@ fn a_longer_history_that_appears_after_the_wait_is_set_aside() {
     let mut fleet = back_from_a_snapshot_beside_a_node_that_is_behind("");
     assert!(fleet.problem(1, "crash_wait").is_some());
     let checked = fleet.run(1, "cluster check");
-    assert!(checked.out.contains("walser topic recover"), "{}", checked.out);
+    assert!(
+        checked.out.contains("walser topic recover"),
+        "{}",
+        checked.out
+    );
     fleet.out(1, "config set crash.recovery.wait.ms=100");
     fleet.write(1, "t", 100..101);
 
@@ -134,7 +155,10 @@ fn check_and_trace_name_a_dead_node() {
         checked.code == 0 && checked.err.contains("Node 3 is down")
     });
 
-    fleet.out(1, "topic create single --partitions 2 --replication-factor 1");
+    fleet.out(
+        1,
+        "topic create single --partitions 2 --replication-factor 1",
+    );
     fleet.kill(&[2]);
     let traced = fleet.run(1, "message trace order-7 --topic single");
     assert!(

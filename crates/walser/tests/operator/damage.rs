@@ -14,7 +14,9 @@ fn segment(fleet: &Fleet, node: i32) -> PathBuf {
 }
 
 fn content(fleet: &Fleet, node: i32) -> Vec<u8> {
-    disk().read(&segment(fleet, node), 1 << 20).unwrap_or_default()
+    disk()
+        .read(&segment(fleet, node), 1 << 20)
+        .unwrap_or_default()
 }
 
 /// Three nodes with six batches of the same size. Returns the content of their segments.
@@ -35,7 +37,10 @@ fn read_from(fleet: &Fleet, node: i32) {
         .filter(|other| *other != node)
         .for_each(|other| drop(fleet.out(node, &format!("cluster drain {other}"))));
     until("it leads", || fleet.partition(node, "t")["leader"] == node);
-    assert_eq!(fleet.out(node, "topic consume t --from start"), "10\n11\n12\n13\n14\n15\n");
+    assert_eq!(
+        fleet.out(node, "topic consume t --from start"),
+        "10\n11\n12\n13\n14\n15\n"
+    );
 }
 
 #[test]
@@ -44,8 +49,11 @@ fn flipped_bytes_on_all_nodes_are_repaired() {
     let batch = intact.len() / 6;
     // A value, a base offset and a length.
     for (node, at) in [(1, 2 * batch - 2), (2, 2 * batch + 6), (3, 4 * batch + 11)] {
-        let file = disk().open(&segment(&fleet, node), OpenMode::Write).unwrap();
-        file.write_all_at(&[IoSlice::new(&[intact[at] ^ 4])], at as u64).unwrap();
+        let file = disk()
+            .open(&segment(&fleet, node), OpenMode::Write)
+            .unwrap();
+        file.write_all_at(&[IoSlice::new(&[intact[at] ^ 4])], at as u64)
+            .unwrap();
     }
 
     for node in 1..=3 {
@@ -54,7 +62,11 @@ fn flipped_bytes_on_all_nodes_are_repaired() {
     }
 
     assert!(fleet.problem(1, "repaired").is_some());
-    assert!(fleet.get(2, "/metrics").contains("walser_damage_repaired_total 1"));
+    assert!(
+        fleet
+            .get(2, "/metrics")
+            .contains("walser_damage_repaired_total 1")
+    );
 }
 
 #[test]
@@ -63,7 +75,11 @@ fn a_replica_that_has_lost_bytes_or_cannot_be_opened_is_copied_anew() {
     for node in [2, 3] {
         fleet.stop(node);
         match node {
-            2 => disk().open(&segment(&fleet, 2), OpenMode::Write).unwrap().set_len(100).unwrap(),
+            2 => disk()
+                .open(&segment(&fleet, 2), OpenMode::Write)
+                .unwrap()
+                .set_len(100)
+                .unwrap(),
             _ => disk().remove_file(&segment(&fleet, 3)).unwrap(),
         }
         fleet.start(&[node]);
@@ -76,7 +92,11 @@ fn a_replica_that_has_lost_bytes_or_cannot_be_opened_is_copied_anew() {
 #[test]
 fn a_file_that_loses_its_end_under_a_running_node_is_repaired() {
     let (fleet, intact) = filled();
-    disk().open(&segment(&fleet, 2), OpenMode::Write).unwrap().set_len(100).unwrap();
+    disk()
+        .open(&segment(&fleet, 2), OpenMode::Write)
+        .unwrap()
+        .set_len(100)
+        .unwrap();
     read_from(&fleet, 2);
     assert_eq!(content(&fleet, 2), intact);
 }
@@ -85,8 +105,11 @@ fn a_file_that_loses_its_end_under_a_running_node_is_repaired() {
 fn a_lower_factor_keeps_an_intact_copy() {
     let (fleet, intact) = filled();
     for (node, at) in (1..=3).zip((1..).map(|batch| batch * intact.len() / 6 - 2)) {
-        let file = disk().open(&segment(&fleet, node), OpenMode::Write).unwrap();
-        file.write_all_at(&[IoSlice::new(&[intact[at] ^ 4])], at as u64).unwrap();
+        let file = disk()
+            .open(&segment(&fleet, node), OpenMode::Write)
+            .unwrap();
+        file.write_all_at(&[IoSlice::new(&[intact[at] ^ 4])], at as u64)
+            .unwrap();
     }
     fleet.out(1, "topic alter t --replication-factor 1");
     let kept = fleet.partition(1, "t")["leader"].as_i64().unwrap();
@@ -98,8 +121,11 @@ fn damage_on_all_replicas_does_not_make_other_damage_count_as_hopeless() {
     let (fleet, intact) = filled();
     let flip = |node: i32, batch: usize| {
         let at = batch * intact.len() / 6 - 2;
-        let file = disk().open(&segment(&fleet, node), OpenMode::Write).unwrap();
-        file.write_all_at(&[IoSlice::new(&[content(&fleet, node)[at] ^ 4])], at as u64).unwrap();
+        let file = disk()
+            .open(&segment(&fleet, node), OpenMode::Write)
+            .unwrap();
+        file.write_all_at(&[IoSlice::new(&[content(&fleet, node)[at] ^ 4])], at as u64)
+            .unwrap();
     };
     (1..=3).for_each(|node| flip(node, 1));
     fleet.out(1, "amqp queue declare t");
@@ -111,21 +137,30 @@ fn damage_on_all_replicas_does_not_make_other_damage_count_as_hopeless() {
 
     fleet.write(1, "t", 16..17);
     fleet.write(1, "t", 17..18);
-    flip(serde_json::from_value(fleet.partition(1, "t")["leader"].take()).unwrap(), 7);
+    flip(
+        serde_json::from_value(fleet.partition(1, "t")["leader"].take()).unwrap(),
+        7,
+    );
     queue.send("SUBSCRIBE\nid:2\ndestination:/amq/queue/t\n\n\0");
     queue.expect("\n\n16\0");
     queue.expect("\n\n17\0");
 
     // A reader of Kafka gets no error for damage that nobody has examined yet.
     env::thread::pause(std::time::Duration::from_secs(2));
-    flip(serde_json::from_value(fleet.partition(1, "t")["leader"].take()).unwrap(), 8);
+    flip(
+        serde_json::from_value(fleet.partition(1, "t")["leader"].take()).unwrap(),
+        8,
+    );
     assert_eq!(fleet.out(1, "topic consume t --from 6"), "16\n17\n");
 }
 
 #[test]
 fn a_compaction_that_fails_is_reported_and_repeated() {
     let fleet = Fleet::of(1, &["log.cleaner.backoff.ms=50"]);
-    fleet.out(1, "topic create t --config cleanup.policy=compact --config segment.ms=1");
+    fleet.out(
+        1,
+        "topic create t --config cleanup.policy=compact --config segment.ms=1",
+    );
     let produce = |value: &str| {
         let produced = fleet.run_with(1, "topic produce t -k :", &format!("key:{value}\n"));
         assert_eq!(produced.code, 0, "{produced:?}");
@@ -141,7 +176,11 @@ fn a_compaction_that_fails_is_reported_and_repeated() {
 
     disk().remove_dir_all(&obstacle).unwrap();
     until("health recovers", || !is_reported());
-    assert!(!fleet.out(1, "topic consume t --from start").contains("first"));
+    assert!(
+        !fleet
+            .out(1, "topic consume t --from start")
+            .contains("first")
+    );
 }
 
 #[test]
@@ -176,26 +215,44 @@ fn a_backup_has_the_records_around_damage_and_names_the_gaps() {
     let intact = content(&fleet, 1);
     let file = disk().open(&segment(&fleet, 1), OpenMode::Write).unwrap();
     for at in [2, 4, 6].map(|batch| batch * intact.len() / 6 - 2) {
-        file.write_all_at(&[IoSlice::new(&[intact[at] ^ 4])], at as u64).unwrap();
+        file.write_all_at(&[IoSlice::new(&[intact[at] ^ 4])], at as u64)
+            .unwrap();
     }
     fleet.start(&[1]);
     for _ in 0..2 {
         let done = fleet.run(1, &create);
-        assert!(done.err.contains("t-0 lacks the damaged offsets 3 to 3, 5 to 5\n"), "{done:?}");
+        assert!(
+            done.err
+                .contains("t-0 lacks the damaged offsets 3 to 3, 5 to 5\n"),
+            "{done:?}"
+        );
     }
 
     let restore = format!("backup restore {} --topics t --as", bucket.display());
-    assert!(fleet.run(1, &format!("{restore} part")).err.contains("--incomplete"));
+    assert!(
+        fleet
+            .run(1, &format!("{restore} part"))
+            .err
+            .contains("--incomplete")
+    );
     fleet.run(1, &format!("{restore} part --incomplete"));
-    assert_eq!(fleet.out(1, "topic consume part --from start"), "10\n11\n12\n14\n");
+    assert_eq!(
+        fleet.out(1, "topic consume part --from start"),
+        "10\n11\n12\n14\n"
+    );
 
     fleet.stop(1);
     file.write_all_at(&[IoSlice::new(&intact)], 0).unwrap();
-    disk().remove_file(&segment(&fleet, 1).with_file_name("quarantine")).unwrap();
+    disk()
+        .remove_file(&segment(&fleet, 1).with_file_name("quarantine"))
+        .unwrap();
     fleet.start(&[1]);
     fleet.out(1, &create);
     fleet.out(1, &format!("{restore} whole"));
-    assert_eq!(fleet.out(1, "topic consume whole --from start"), "10\n11\n12\n13\n14\n15\n");
+    assert_eq!(
+        fleet.out(1, "topic consume whole --from start"),
+        "10\n11\n12\n13\n14\n15\n"
+    );
 }
 
 #[test]
@@ -204,7 +261,9 @@ fn damage_does_not_hide_from_a_backup_that_the_log_went_back() {
     let bucket = fleet.folder(1).with_extension("backups");
     let create = format!("backup create {}", bucket.display());
     let write = |fleet: &Fleet, numbers: &[u32]| {
-        numbers.iter().for_each(|number| fleet.write(1, "t", *number..number + 1));
+        numbers
+            .iter()
+            .for_each(|number| fleet.write(1, "t", *number..number + 1));
     };
     fleet.out(1, "topic create t");
     write(&fleet, &[10]);
@@ -222,12 +281,27 @@ fn damage_does_not_hide_from_a_backup_that_the_log_went_back() {
     let intact = content(&fleet, 1);
     let at = 3 * intact.len() / 4 - 2;
     let file = disk().open(&segment(&fleet, 1), OpenMode::Write).unwrap();
-    file.write_all_at(&[IoSlice::new(&[intact[at] ^ 4])], at as u64).unwrap();
+    file.write_all_at(&[IoSlice::new(&[intact[at] ^ 4])], at as u64)
+        .unwrap();
     fleet.start(&[1]);
 
-    assert!(fleet.run(1, &create).err.contains("t-0 lacks the damaged offsets 2 to 2"));
-    fleet.run(1, &format!("backup restore {} --topics t --as copy --incomplete", bucket.display()));
-    assert_eq!(fleet.out(1, "topic consume copy --from start"), "10\n21\n23\n");
+    assert!(
+        fleet
+            .run(1, &create)
+            .err
+            .contains("t-0 lacks the damaged offsets 2 to 2")
+    );
+    fleet.run(
+        1,
+        &format!(
+            "backup restore {} --topics t --as copy --incomplete",
+            bucket.display()
+        ),
+    );
+    assert_eq!(
+        fleet.out(1, "topic consume copy --from start"),
+        "10\n21\n23\n"
+    );
 }
 
 #[test]
@@ -239,10 +313,13 @@ fn damage_in_an_idle_only_replica_is_reported() {
     let intact = content(&fleet, 1);
     let at = intact.len() / 3 - 2;
     let file = disk().open(&segment(&fleet, 1), OpenMode::Write).unwrap();
-    file.write_all_at(&[IoSlice::new(&[intact[at] ^ 4])], at as u64).unwrap();
+    file.write_all_at(&[IoSlice::new(&[intact[at] ^ 4])], at as u64)
+        .unwrap();
     fleet.start(&[1]);
 
     let quarantine = segment(&fleet, 1).with_file_name("quarantine");
     until("the periodic check finds it", || disk().exists(&quarantine));
-    until("the node reports it", || fleet.problem(1, "damaged").is_some());
+    until("the node reports it", || {
+        fleet.problem(1, "damaged").is_some()
+    });
 }

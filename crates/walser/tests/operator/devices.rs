@@ -16,7 +16,9 @@ impl Line {
     pub fn open(fleet: &Fleet, node: i32, port: u16) -> Line {
         let stream = TcpStream::connect((fleet.address(node).split(':').next().unwrap(), port));
         let stream = stream.unwrap();
-        stream.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+        stream
+            .set_read_timeout(Some(Duration::from_secs(20)))
+            .unwrap();
         Line(BufReader::new(stream))
     }
 
@@ -42,7 +44,15 @@ impl Line {
         line.send(b"AMQP\0\0\x09\x01");
         line.expect("en_US");
         let client = b"\0\0\0\x27\x0ccapabilitiesF\0\0\0\x15\x12connection.blockedt\x01";
-        line.frame(1, 0, &[b"\0\x0a\0\x0b", client, b"\x05PLAIN\0\0\0\x04\0a\0b\x05en_US"]);
+        line.frame(
+            1,
+            0,
+            &[
+                b"\0\x0a\0\x0b",
+                client,
+                b"\x05PLAIN\0\0\0\x04\0a\0b\x05en_US",
+            ],
+        );
         line.frame(1, 0, &[b"\0\x0a\0\x1f\0\0\0\0\0\0\0\0"]);
         line.frame(1, 0, &[b"\0\x0a\0\x28\x01/\0\0"]);
         line.frame(1, 1, &[b"\0\x14\0\x0a\0"]);
@@ -82,13 +92,18 @@ impl Line {
             let read = self.0.read_until(*wanted.last().unwrap(), &mut seen);
             let wanted = wanted.escape_ascii();
             let seen = seen.escape_ascii();
-            assert!(read.is_ok_and(|it| it > 0), "{wanted} never came, only {seen}");
+            assert!(
+                read.is_ok_and(|it| it > 0),
+                "{wanted} never came, only {seen}"
+            );
         }
     }
 
     /// Waits until the socket has so many bytes, and leaves them there.
     pub fn until_readable(&self, bytes: usize) {
-        until("messages come", || self.0.get_ref().peek(&mut vec![0; bytes]).unwrap() == bytes);
+        until("messages come", || {
+            self.0.get_ref().peek(&mut vec![0; bytes]).unwrap() == bytes
+        });
     }
 
     /// Reads all that comes, or only up to the end of `last`.
@@ -142,7 +157,9 @@ impl Device {
         until(&format!("node {node} accepts {id}"), || {
             let mut device = Device(Line::open(fleet, node, 1_883));
             let flags = 2 * u8::from(id.starts_with("clean")) + will.map_or(0, |_| 0x2c);
-            let will = will.map(|name| [text(name), text("offline")].concat()).unwrap_or_default();
+            let will = will
+                .map(|name| [text(name), text("offline")].concat())
+                .unwrap_or_default();
             device.send(0x10, &[&text("MQTT"), &[4, flags, 0, 0], &text(id), &will]);
             accepted = (device.packet("CONNACK").1[1] == 0).then_some(device);
             accepted.is_some()
@@ -152,7 +169,8 @@ impl Device {
 
     fn send(&mut self, first: u8, parts: &[&[u8]]) {
         let body = parts.concat();
-        self.0.send([&[first, u8::try_from(body.len()).unwrap()], &body[..]].concat());
+        self.0
+            .send([&[first, u8::try_from(body.len()).unwrap()], &body[..]].concat());
     }
 
     #[track_caller]

@@ -23,12 +23,21 @@ fn line(number: i64) -> String {
 }
 
 fn runs(fleet: &Fleet, node: i32) -> Vec<String> {
-    let names = disk().read_dir(&fleet.folder(node).join("t-0")).unwrap_or_default();
-    names.into_iter().map(|it| it.name).filter(|it| it.ends_with(".keys")).collect()
+    let names = disk()
+        .read_dir(&fleet.folder(node).join("t-0"))
+        .unwrap_or_default();
+    names
+        .into_iter()
+        .map(|it| it.name)
+        .filter(|it| it.ends_with(".keys"))
+        .collect()
 }
 
 fn api(fleet: &Fleet, node: i32, query: &str) -> Value {
-    let answer = fleet.get(node, &format!("/api/v1/topics/t/records?budget_ms=10000&{query}"));
+    let answer = fleet.get(
+        node,
+        &format!("/api/v1/topics/t/records?budget_ms=10000&{query}"),
+    );
     serde_json::from_str(answer.split_once("\r\n\r\n").unwrap().1).unwrap()
 }
 
@@ -38,7 +47,9 @@ fn pages(fleet: &Fleet, node: i32, query: &str) -> String {
     let mut records = Vec::new();
     loop {
         records.append(page["records"].as_array_mut().unwrap());
-        let Some(cursor) = page["cursor"].as_str() else { return json!(records).to_string() };
+        let Some(cursor) = page["cursor"].as_str() else {
+            return json!(records).to_string();
+        };
         page = api(fleet, node, &format!("{query}&cursor={cursor}"));
     }
 }
@@ -52,13 +63,26 @@ fn results(fleet: &Fleet, node: i32, derived: &str) -> Vec<String> {
         format!("t --id {derived}"),
     ];
 
-    let queries = ["key=k7&limit=2", "key=k8&from=start&limit=1", "key=k9&contains=409", "id=id6"];
+    let queries = [
+        "key=k7&limit=2",
+        "key=k8&from=start&limit=1",
+        "key=k9&contains=409",
+        "id=id6",
+    ];
     let mut all = Vec::from_iter(lines.map(|it| fleet.out(node, &format!("message find {it}"))));
     all.extend(queries.map(|query| pages(fleet, node, query)));
     all.push(pages(fleet, node, &format!("id={derived}")));
     assert!(all.iter().all(|it| it.contains("0000")), "{all:?}");
-    assert_eq!(pages(fleet, node, "key=hot"), "[]", "the API's key is the record key");
-    assert_eq!(fleet.run(node, "message find t --key id6").code, 5, "an id is no key");
+    assert_eq!(
+        pages(fleet, node, "key=hot"),
+        "[]",
+        "the API's key is the record key"
+    );
+    assert_eq!(
+        fleet.run(node, "message find t --key id6").code,
+        5,
+        "an id is no key"
+    );
     all
 }
 
@@ -75,12 +99,17 @@ fn the_index_changes_no_result_and_is_built_again() {
     assert_eq!(scanned[1].lines().count(), 400);
 
     fleet.out(1, "topic alter t -c key.index.enable=true");
-    until("all replicas have an index", || (1..=3).all(|node| !runs(&fleet, node).is_empty()));
+    until("all replicas have an index", || {
+        (1..=3).all(|node| !runs(&fleet, node).is_empty())
+    });
     assert_eq!(results(&fleet, 1, derived), scanned);
     assert_eq!(api(&fleet, 2, "key=k7")["scanned"]["records"], 3);
     // Only the index is sure to find the oldest of all partitions.
     let oldest = fleet.run(3, "message find t --key hot --max 150 -o json");
-    assert!(oldest.out.lines().eq(scanned[1].lines().take(150)), "{oldest:?}");
+    assert!(
+        oldest.out.lines().eq(scanned[1].lines().take(150)),
+        "{oldest:?}"
+    );
     assert!(oldest.err.contains("more than 150 matches"), "{oldest:?}");
 
     let [leader, next, other] = fleet.replicas("t");
@@ -91,9 +120,13 @@ fn the_index_changes_no_result_and_is_built_again() {
         fleet.run(other, "message find t --key k7").code == 0
     });
     assert_eq!(results(&fleet, other, derived), scanned);
-    until("the run is whole again", || disk().read(&run, 1 << 20).is_ok_and(|it| it.len() > 1000));
+    until("the run is whole again", || {
+        disk().read(&run, 1 << 20).is_ok_and(|it| it.len() > 1000)
+    });
 
     fleet.out(other, "topic alter t -c key.index.enable=false");
     fleet.start(&[leader]);
-    until("the files are gone", || (1..=3).all(|node| runs(&fleet, node).is_empty()));
+    until("the files are gone", || {
+        (1..=3).all(|node| runs(&fleet, node).is_empty())
+    });
 }

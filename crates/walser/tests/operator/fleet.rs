@@ -73,7 +73,10 @@ impl Fleet {
     /// A cluster whose nodes all have the same join list.
     pub fn of(count: i32, settings: &[&'static str]) -> Fleet {
         let nodes: Vec<i32> = (1..=count).collect();
-        let mut fleet = Fleet { settings: settings.to_vec(), ..Fleet::joining(&nodes) };
+        let mut fleet = Fleet {
+            settings: settings.to_vec(),
+            ..Fleet::joining(&nodes)
+        };
         fleet.start(&nodes);
         let voters = if count >= 5 {
             5
@@ -101,10 +104,21 @@ impl Fleet {
 
     fn command(&self, node: i32) -> Command {
         let mut command = walser();
-        command.arg("start").arg("--data-dir").arg(self.folder(node));
+        command
+            .arg("start")
+            .arg("--data-dir")
+            .arg(self.folder(node));
         command.env("XDG_STATE_HOME", self.state_folder(node));
-        let join: Vec<String> = self.join.iter().map(|member| self.address(*member)).collect();
-        command.args(["--join".to_owned(), join.join(",")].iter().filter(|_| !join.is_empty()));
+        let join: Vec<String> = self
+            .join
+            .iter()
+            .map(|member| self.address(*member))
+            .collect();
+        command.args(
+            ["--join".to_owned(), join.join(",")]
+                .iter()
+                .filter(|_| !join.is_empty()),
+        );
 
         let own = [
             format!("listeners=PLAINTEXT://{}", self.address(node)),
@@ -119,30 +133,41 @@ impl Fleet {
         }
 
         if self.marks_removals {
-            command.arg("--removal-marker").arg(self.sandbox.path(&format!("removed-{node}")));
+            command
+                .arg("--removal-marker")
+                .arg(self.sandbox.path(&format!("removed-{node}")));
         }
 
         let id = self.sets_ids.then(|| format!("node.id={node}"));
-        for setting in
-            own.iter().chain(&id).map(String::as_str).chain(self.settings.iter().copied())
+        for setting in own
+            .iter()
+            .chain(&id)
+            .map(String::as_str)
+            .chain(self.settings.iter().copied())
         {
             command.args(["--set", setting]);
         }
-        if self.lacks_umask { without_umask(&command) } else { command }
+        if self.lacks_umask {
+            without_umask(&command)
+        } else {
+            command
+        }
     }
 
     /// Starts nodes without waiting for them.
     pub fn launch(&mut self, nodes: &[i32]) {
         for &node in nodes {
-            self.waiting.insert(node, Broker::launch(self.command(node)).for_long_test());
+            self.waiting
+                .insert(node, Broker::launch(self.command(node)).for_long_test());
         }
     }
 
     /// Starts nodes, and waits until they and those launched before are ready.
     pub fn start(&mut self, nodes: &[i32]) {
         self.launch(nodes);
-        let ready =
-            std::mem::take(&mut self.waiting).into_iter().map(|(node, it)| (node, it.ready()));
+        let ready = std::mem::take(&mut self.waiting)
+            .into_iter()
+            .map(|(node, it)| (node, it.ready()));
         self.running.extend(ready);
     }
 
@@ -169,8 +194,12 @@ impl Fleet {
 
     /// Kills nodes at the same moment: none hears of the end of another.
     pub fn kill(&mut self, nodes: &[i32]) {
-        nodes.iter().for_each(|node| self.running[node].send(rustix::process::Signal::STOP));
-        nodes.iter().for_each(|node| self.running.remove(node).unwrap().kill());
+        nodes
+            .iter()
+            .for_each(|node| self.running[node].send(rustix::process::Signal::STOP));
+        nodes
+            .iter()
+            .for_each(|node| self.running.remove(node).unwrap().kill());
     }
 
     /// Does something while a node's process stands still.
@@ -197,14 +226,25 @@ impl Fleet {
 
     /// Copies a node's folder.
     pub fn back_up(&self, node: i32) {
-        copy(self.folder(node), self.sandbox.path(&format!("backup-{node}")));
+        copy(
+            self.folder(node),
+            self.sandbox.path(&format!("backup-{node}")),
+        );
     }
 
     /// Puts the copy in the place of the folder.
     pub fn restore(&self, node: i32) {
-        disk().rename(&self.incarnation_file(node), &self.sandbox.path("incarnation")).unwrap();
+        disk()
+            .rename(
+                &self.incarnation_file(node),
+                &self.sandbox.path("incarnation"),
+            )
+            .unwrap();
         self.wipe(node);
-        copy(self.sandbox.path(&format!("backup-{node}")), self.folder(node));
+        copy(
+            self.sandbox.path(&format!("backup-{node}")),
+            self.folder(node),
+        );
     }
 
     /// Restores the folder so that files keep their identity, as after the rollback of a disk's
@@ -225,7 +265,10 @@ impl Fleet {
     /// Restores a folder that does not hold the metadata.
     pub fn restore_records(&self, node: i32) {
         self.wipe(node);
-        copy(self.sandbox.path(&format!("backup-{node}")), self.folder(node));
+        copy(
+            self.sandbox.path(&format!("backup-{node}")),
+            self.folder(node),
+        );
     }
 
     /// Restores the records and keeps the metadata, so that nothing shows the folder to be old.
@@ -246,7 +289,11 @@ impl Fleet {
     /// What `walser dump` prints of the records that a node has set aside.
     pub fn set_aside(&self, node: i32) -> String {
         let mut text = String::new();
-        for name in self.names(node).iter().filter(|name| name.ends_with("-stray")) {
+        for name in self
+            .names(node)
+            .iter()
+            .filter(|name| name.ends_with("-stray"))
+        {
             let dir = self.folder(node).join(name);
             for file in disk().read_dir(&dir).unwrap() {
                 let mut dump = walser();
@@ -265,7 +312,9 @@ impl Fleet {
 
     pub fn run_with(&self, node: i32, line: &str, input: &str) -> Refusal {
         let mut command = walser();
-        command.args(line.split(' ')).args(["-b", &self.address(node)]);
+        command
+            .args(line.split(' '))
+            .args(["-b", &self.address(node)]);
         finished(command, input)
     }
 
@@ -292,14 +341,19 @@ impl Fleet {
 
     /// What a node says about a topic's first partition.
     pub fn partition(&self, node: i32, topic: &str) -> Value {
-        let described = self.run(node, &format!("topic describe {topic} -o json")).out;
+        let described = self
+            .run(node, &format!("topic describe {topic} -o json"))
+            .out;
         serde_json::from_str::<Value>(&described).unwrap_or_default()[0]["partitions"][0].clone()
     }
 
     /// The summary of a problem that a node reports.
     pub fn problem(&self, node: i32, id: &str) -> Option<String> {
         let status = self.status(node);
-        let found = status["problems"].as_array()?.iter().find(|problem| problem["id"] == id)?;
+        let found = status["problems"]
+            .as_array()?
+            .iter()
+            .find(|problem| problem["id"] == id)?;
         Some(found["summary"].as_str()?.to_owned())
     }
 
@@ -331,7 +385,11 @@ impl Fleet {
     #[track_caller]
     pub fn write(&self, node: i32, topic: &str, numbers: std::ops::Range<u32>) {
         let lines: String = numbers.map(|number| format!("{number}\n")).collect();
-        let done = self.run_with(node, &format!("topic produce {topic} --partition 0"), &lines);
+        let done = self.run_with(
+            node,
+            &format!("topic produce {topic} --partition 0"),
+            &lines,
+        );
         assert_eq!(done.code, 0, "{}", done.err);
     }
 
@@ -342,7 +400,11 @@ impl Fleet {
         let consume = format!("topic consume {topic} --from start");
         until(&format!("{topic} has {expected:?}"), || {
             let done = self.run(node, &consume);
-            assert!(expected.starts_with(&done.out), "another history: {:?}", done.out);
+            assert!(
+                expected.starts_with(&done.out),
+                "another history: {:?}",
+                done.out
+            );
             done.code == 0 && done.out == expected
         });
     }
@@ -353,8 +415,11 @@ impl Fleet {
         if let Ok(mut stream) =
             std::net::TcpStream::connect(format!("{}.{node}:{HTTP_PORT}", self.net))
         {
-            write!(stream, "GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n")
-                .unwrap();
+            write!(
+                stream,
+                "GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n"
+            )
+            .unwrap();
             stream.read_to_string(&mut answer).unwrap();
         }
         answer
@@ -362,5 +427,13 @@ impl Fleet {
 }
 
 fn copy(from: PathBuf, to: PathBuf) {
-    assert!(Command::new("cp").arg("-a").arg(from).arg(to).status().unwrap().success());
+    assert!(
+        Command::new("cp")
+            .arg("-a")
+            .arg(from)
+            .arg(to)
+            .status()
+            .unwrap()
+            .success()
+    );
 }

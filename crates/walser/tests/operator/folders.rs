@@ -7,7 +7,10 @@ use crate::operator::fleet::{Fleet, until};
 /// Three nodes with the records 0 to 9 in `t`.
 pub fn three(options: &str) -> Fleet {
     let fleet = Fleet::of(3, &[]);
-    fleet.out(1, format!("topic create t --partitions 1 {options}").trim_end());
+    fleet.out(
+        1,
+        format!("topic create t --partitions 1 {options}").trim_end(),
+    );
     fleet.until_whole(1, 3);
     fleet.write(1, "t", 0..10);
     fleet
@@ -67,7 +70,9 @@ fn a_snapshot_of_a_running_node_counts_as_old() {
     // Only node 1 can tell, and it left before the others.
     fleet.launch(&[3, 1]);
     until("node 3 does not vote", || {
-        fleet.problem(1, "no_majority").is_some_and(|it| it.contains("does not vote"))
+        fleet
+            .problem(1, "no_majority")
+            .is_some_and(|it| it.contains("does not vote"))
     });
     fleet.start(&[2]);
     fleet.until_holds(3, "t", 0..13);
@@ -94,13 +99,21 @@ fn a_snapshot_counts_as_old_if_only_a_partition_with_one_replica_was_written() {
     fleet.start(&[leader]);
     until("all nodes are alive", || {
         let nodes = fleet.status(leader)["nodes"].take();
-        nodes.as_array().is_some_and(|all| all.iter().all(|it| it["state"] == "alive"))
+        nodes
+            .as_array()
+            .is_some_and(|all| all.iter().all(|it| it["state"] == "alive"))
     });
     let led_by = fleet.partition(leader, "t")["leader"].take();
-    assert_ne!(led_by, leader, "the partition has gone on without its last records");
+    assert_ne!(
+        led_by, leader,
+        "the partition has gone on without its last records"
+    );
 
     until("the operator recovers the partition", || {
-        fleet.run(witness, "topic recover --yes").out.contains("nothing to recover")
+        fleet
+            .run(witness, "topic recover --yes")
+            .out
+            .contains("nothing to recover")
     });
     fleet.until_holds(witness, "t", 0..10);
 }
@@ -124,7 +137,9 @@ fn a_copy_makes_no_majority_with_a_node_that_is_behind() {
     fleet.restore(3);
     fleet.launch(&[2, 3]);
     until("node 3 does not vote", || {
-        fleet.problem(2, "no_majority").is_some_and(|it| it.contains("does not vote"))
+        fleet
+            .problem(2, "no_majority")
+            .is_some_and(|it| it.contains("does not vote"))
     });
     fleet.start(&[1]);
     fleet.until_holds(2, "t", 0..20);
@@ -147,7 +162,10 @@ fn a_node_that_went_on_from_an_old_snapshot_stops_and_the_intact_one_keeps_its_h
     fleet.start(&[2, 3]);
     fleet.kill(&[3]);
     let intact = fleet.refused(1);
-    assert!(intact.code == 7 && intact.err.contains("has committed metadata"), "{intact:?}");
+    assert!(
+        intact.code == 7 && intact.err.contains("has committed metadata"),
+        "{intact:?}"
+    );
 
     fleet.kill(&[2]);
     fleet.launch(&[1]);
@@ -182,14 +200,22 @@ fn a_follower_deposes_a_leader_that_lacks_committed_records() {
 #[test]
 fn two_nodes_go_on_after_a_power_cut() {
     let mut fleet = three("");
-    fleet.out(1, "topic create lax --partitions 3 --config min.insync.replicas=1");
-    fleet.out(1, "topic create relaxed --partitions 3 --config durability=relaxed");
+    fleet.out(
+        1,
+        "topic create lax --partitions 3 --config min.insync.replicas=1",
+    );
+    fleet.out(
+        1,
+        "topic create relaxed --partitions 3 --config durability=relaxed",
+    );
     fleet.until_whole(1, 3);
     fleet.kill(&[1, 2, 3]);
     fleet.start(&[1, 2]);
     fleet.write(1, "t", 10..20);
     fleet.until_holds(2, "t", 0..20);
-    until("every partition has a leader", || fleet.problem(1, "offline").is_none());
+    until("every partition has a leader", || {
+        fleet.problem(1, "offline").is_none()
+    });
 }
 
 #[test]
@@ -216,10 +242,16 @@ fn a_topic_that_was_deleted_meanwhile_leaves_the_disk() {
     fleet.write(1, "again", 0..10);
     fleet.stop(3);
     fleet.out(1, "topic delete t again --yes");
-    fleet.out(1, "topic create again --partitions 1 --replication-factor 2");
+    fleet.out(
+        1,
+        "topic create again --partitions 1 --replication-factor 2",
+    );
     fleet.start(&[3]);
     until("the files are gone", || {
-        !fleet.names(3).iter().any(|name| name.starts_with("t-") || name.starts_with("again-"))
+        !fleet
+            .names(3)
+            .iter()
+            .any(|name| name.starts_with("t-") || name.starts_with("again-"))
     });
 }
 
@@ -232,8 +264,13 @@ fn tombstones_stay_until_every_replica_has_them() {
         "delete.retention.ms=1",
         "min.cleanable.dirty.ratio=0",
     ];
-    fleet
-        .out(1, &format!("topic create t --partitions 1 --config {}", settings.join(" --config ")));
+    fleet.out(
+        1,
+        &format!(
+            "topic create t --partitions 1 --config {}",
+            settings.join(" --config ")
+        ),
+    );
     fleet.until_whole(1, 3);
     let put = |fleet: &Fleet, key: &str, value: &str| {
         let done = fleet.run_with(
@@ -246,7 +283,9 @@ fn tombstones_stay_until_every_replica_has_them() {
     // Writes a record, so that the cleaner has work, and returns whether the log has a record with this text.
     let has = |fleet: &Fleet, text: &str| {
         put(fleet, "filler", "\"x\"");
-        fleet.out(1, "topic consume t --from start -o json").contains(text)
+        fleet
+            .out(1, "topic consume t --from start -o json")
+            .contains(text)
     };
     put(&fleet, "account", "\"balance\"");
     fleet.stop(3);
@@ -255,7 +294,10 @@ fn tombstones_stay_until_every_replica_has_them() {
     until("the value is compacted away", || !has(&fleet, "balance"));
     for _ in 0..10 {
         env::thread::pause(Duration::from_millis(100));
-        assert!(has(&fleet, "account"), "the tombstone is gone while node 3 has the value");
+        assert!(
+            has(&fleet, "account"),
+            "the tombstone is gone while node 3 has the value"
+        );
     }
     fleet.start(&[3]);
     until("the tombstone goes", || !has(&fleet, "account"));
@@ -267,10 +309,15 @@ fn tombstones_stay_until_every_replica_has_them() {
     fleet.until_whole(1, 3);
     fleet.stop(3);
     let dir = fleet.folder(3).join("t-0");
-    for file in
-        crate::support::disk().read_dir(&dir).unwrap().iter().filter(|it| it.name.ends_with(".log"))
+    for file in crate::support::disk()
+        .read_dir(&dir)
+        .unwrap()
+        .iter()
+        .filter(|it| it.name.ends_with(".log"))
     {
-        let bytes = crate::support::disk().read(&dir.join(&file.name), 1 << 20).unwrap();
+        let bytes = crate::support::disk()
+            .read(&dir.join(&file.name), 1 << 20)
+            .unwrap();
         assert!(
             !bytes.windows(7).any(|it| it == b"balance"),
             "the deleted key is back in {}",

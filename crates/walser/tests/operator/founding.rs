@@ -10,7 +10,9 @@ fn a_node_says_whom_it_waits_for_and_founds_nothing_alone() {
     fleet.launch(&[3, 1]);
     let missing = fleet.address(2);
     until("node 1 names node 2", || {
-        fleet.problem(1, "no_cluster").is_some_and(|it| it.contains(&missing))
+        fleet
+            .problem(1, "no_cluster")
+            .is_some_and(|it| it.contains(&missing))
     });
     assert_eq!(fleet.run(1, "cluster status").code, 1);
     assert!(fleet.get(1, "/livez").starts_with("HTTP/1.1 200"));
@@ -18,7 +20,10 @@ fn a_node_says_whom_it_waits_for_and_founds_nothing_alone() {
     assert!(fleet.get(1, "/api/v1/health").contains(&missing));
     assert!(fleet.get(1, "/metrics").contains("walser_majority 0"));
     fleet.stop(1);
-    assert!(!fleet.folder(1).exists(), "a node that waits has written something");
+    assert!(
+        !fleet.folder(1).exists(),
+        "a node that waits has written something"
+    );
 
     fleet.start(&[2, 1]);
     until("three voters", || fleet.voters(3) == [1, 2, 3]);
@@ -30,11 +35,17 @@ fn a_node_says_whom_it_waits_for_and_founds_nothing_alone() {
     fleet.wipe(1);
     fleet.launch(&[1]);
     until("node 1 waits", || {
-        fleet.problem(1, "no_cluster").is_some_and(|it| it.contains(&missing))
+        fleet
+            .problem(1, "no_cluster")
+            .is_some_and(|it| it.contains(&missing))
     });
     fleet.start(&[2, 3]);
     fleet.until_whole(1, 3);
-    assert_eq!(fleet.voters(1), [1, 2, 3], "it has its old id, by its address");
+    assert_eq!(
+        fleet.voters(1),
+        [1, 2, 3],
+        "it has its old id, by its address"
+    );
     fleet.until_holds(1, "t", 0..10);
 }
 
@@ -58,7 +69,9 @@ fn a_second_cluster_stops_when_the_first_one_calls() {
         let mut fleet = Fleet::joining(&[1]);
         fleet.settings = settings;
         fleet.start(&[1, 2, 3]);
-        until("three voters", || fleet.voters(2) == [1, 2, 3] && fleet.voters(3) == [1, 2, 3]);
+        until("three voters", || {
+            fleet.voters(2) == [1, 2, 3] && fleet.voters(3) == [1, 2, 3]
+        });
         fleet.out(1, "topic create t");
         fleet.write(1, "t", 0..10);
         fleet.kill(&[1, 2, 3]);
@@ -85,7 +98,9 @@ fn founded_without_a_join_list() -> Fleet {
     fleet.start(&[1]);
     fleet.join = vec![1];
     fleet.start(&[2, 3]);
-    until("three voters", || fleet.voters(2) == [1, 2, 3] && fleet.voters(3) == [1, 2, 3]);
+    until("three voters", || {
+        fleet.voters(2) == [1, 2, 3] && fleet.voters(3) == [1, 2, 3]
+    });
     fleet.out(1, "topic create t --replication-factor 3");
     fleet.write(1, "t", 0..10);
     fleet.join.clear();
@@ -99,7 +114,10 @@ fn a_member_with_an_empty_directory_founds_no_cluster_even_if_nobody_calls() {
     fleet.wipe_data(1);
 
     let refused = fleet.refused(1);
-    assert!(refused.err.contains("--join") && !refused.out.contains("ready"), "{refused:?}");
+    assert!(
+        refused.err.contains("--join") && !refused.out.contains("ready"),
+        "{refused:?}"
+    );
 
     fleet.join = vec![1, 2, 3];
     fleet.start(&[1, 2, 3]);
@@ -115,7 +133,10 @@ fn a_founder_without_a_join_list_stops_after_it_has_lost_its_disk() {
     // The second start is that of a service manager.
     for _ in 0..2 {
         let ended = fleet.refused(1);
-        assert!(ended.code == 7 && ended.err.contains("walser dump"), "{ended:?}");
+        assert!(
+            ended.code == 7 && ended.err.contains("walser dump"),
+            "{ended:?}"
+        );
         assert!(!ended.out.contains("cluster recover"), "{ended:?}");
     }
 
@@ -135,7 +156,10 @@ fn a_new_founder_also_stops_after_a_restart() {
 
     fleet.launch(&[2]);
     let ended = fleet.refused(1);
-    assert!(ended.code == 7 && ended.err.contains("walser dump"), "{ended:?}");
+    assert!(
+        ended.code == 7 && ended.err.contains("walser dump"),
+        "{ended:?}"
+    );
 }
 
 #[test]
@@ -149,15 +173,21 @@ fn a_forgotten_node_stops_neither_an_established_node_nor_its_copy() {
     fleet.back_up(1);
 
     // A test cannot wait ten minutes. Without this file, the directory has no age, and counts as established.
-    disk().remove_file(&fleet.folder(1).join("__cluster_metadata/incarnation")).unwrap();
+    disk()
+        .remove_file(&fleet.folder(1).join("__cluster_metadata/incarnation"))
+        .unwrap();
     fleet.launch(&[2]);
     fleet.start_beside_waiting(1);
-    until("node 2 calls", || fleet.problem(1, "other_cluster").is_some());
+    until("node 2 calls", || {
+        fleet.problem(1, "other_cluster").is_some()
+    });
     fleet.write(1, "own", 0..10);
 
     fleet.stop(1);
     fleet.restore(1);
     fleet.start_beside_waiting(1);
-    until("node 2 calls the copy", || fleet.problem(1, "other_cluster").is_some());
+    until("node 2 calls the copy", || {
+        fleet.problem(1, "other_cluster").is_some()
+    });
     fleet.write(1, "own", 0..10);
 }

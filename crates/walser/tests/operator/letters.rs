@@ -9,14 +9,20 @@ fn a_redrive_acts_only_on_stamped_dead_letters() {
     let sandbox = Sandbox::new("letters");
     let address = format!("127.{}.251.1:19092", 16 + std::process::id() % 200);
     let mut start = walser();
-    start.args(["start", "--secure", "--listen", &address, "--data-dir"]).arg(sandbox.path("data"));
+    start
+        .args(["start", "--secure", "--listen", &address, "--data-dir"])
+        .arg(sandbox.path("data"));
     start.args(["--set", "http.listeners=", "--set", "rocketmq.listeners="]);
     start.env("WALSER_ADMIN_PASSWORD", "correct-horse");
     let _broker = Broker::spawn(start);
     let run = |user: &str, line: &str, input: &str| {
         let mut command = walser();
-        command.args(line.split(' ')).args(["-b", &address, "--user", user, "--ca"]);
-        command.arg(sandbox.path("data/security/ca.pem")).env("WALSER_PASSWORD", "correct-horse");
+        command
+            .args(line.split(' '))
+            .args(["-b", &address, "--user", user, "--ca"]);
+        command
+            .arg(sandbox.path("data/security/ca.pem"))
+            .env("WALSER_PASSWORD", "correct-horse");
         finished(command, input)
     };
     let out = |user: &str, line: &str, input: &str| {
@@ -47,23 +53,51 @@ fn a_redrive_acts_only_on_stamped_dead_letters() {
     write_letter("eve", "jobs", 1, Some("after the real one"));
     let done = run("admin", "dlq redrive dlq.workers -o json", "");
     let counts: serde_json::Value = serde_json::from_str(&done.out).unwrap();
-    assert_eq!((done.code, &counts["redriven"], &counts["skipped"]), (1, &json!(1), &json!(4)));
-    assert_eq!(out("admin", "topic consume jobs", ""), "first\nsecond\nsecond\n");
+    assert_eq!(
+        (done.code, &counts["redriven"], &counts["skipped"]),
+        (1, &json!(1), &json!(4))
+    );
+    assert_eq!(
+        out("admin", "topic consume jobs", ""),
+        "first\nsecond\nsecond\n"
+    );
     assert_eq!(out("admin", "topic consume payments", ""), "");
 
     out("admin", "user create ops --password-stdin", "correct-horse");
     let topics = "--topic dlq.workers,payments,walser-dlq-settled";
-    out("admin", &format!("acl allow ops --read --write --action describe-configs {topics}"), "");
-    out("ops", "dlq redrive dlq.workers --source payments --to payments", "");
+    out(
+        "admin",
+        &format!("acl allow ops --read --write --action describe-configs {topics}"),
+        "",
+    );
+    out(
+        "ops",
+        "dlq redrive dlq.workers --source payments --to payments",
+        "",
+    );
     assert_eq!(out("admin", "topic consume payments", ""), "forged\n");
 
     // A letter without a stamp passes on no stamp of the record that it names.
     let stamped = json!({"value": "signed", "headers": {"rocketmq.owner": "somebody"}});
-    out("admin", "topic produce payments --json", &stamped.to_string());
+    out(
+        "admin",
+        "topic produce payments --json",
+        &stamped.to_string(),
+    );
     write_letter("eve", "payments", 1, None);
-    out("ops", "dlq redrive dlq.workers --source payments --to payments", "");
+    out(
+        "ops",
+        "dlq redrive dlq.workers --source payments --to payments",
+        "",
+    );
     let payments = out("admin", "topic consume payments -o json", "");
-    assert_eq!((payments.lines().count(), payments.matches("somebody").count()), (3, 1));
+    assert_eq!(
+        (
+            payments.lines().count(),
+            payments.matches("somebody").count()
+        ),
+        (3, 1)
+    );
 }
 
 #[test]
@@ -74,7 +108,11 @@ fn a_letter_without_a_copy_names_no_record_of_a_recreated_topic() {
     for value in ["old", "new"] {
         broker.run(&["topic", "delete", "jobs"]);
         let id = broker.json(&["topic", "create", "jobs", "-p", "1"])["id"].take();
-        ids.push(log::names::parse_id(id.as_str().unwrap()).unwrap().to_string());
+        ids.push(
+            log::names::parse_id(id.as_str().unwrap())
+                .unwrap()
+                .to_string(),
+        );
         broker.out_with(&["topic", "produce", "jobs"], value);
     }
 
@@ -106,14 +144,26 @@ fn neither_a_killed_redrive_nor_two_at_once_send_a_record_twice() {
             "__dlq.errors.topic": "jobs", "__dlq.errors.partition": "0",
             "__dlq.errors.offset": number.to_string(),
         });
-        format!("{}\n", json!({"value": number.to_string(), "headers": headers}))
+        format!(
+            "{}\n",
+            json!({"value": number.to_string(), "headers": headers})
+        )
     });
     assert_eq!(
-        fleet.run_with(1, "topic produce dlq.jobs --json", &letters.collect::<String>()).code,
+        fleet
+            .run_with(
+                1,
+                "topic produce dlq.jobs --json",
+                &letters.collect::<String>()
+            )
+            .code,
         0
     );
     let redrive = |more: &str| {
-        let line = format!("dlq redrive dlq.jobs --rate 20 -b {} {more}", fleet.address(1));
+        let line = format!(
+            "dlq redrive dlq.jobs --rate 20 -b {} {more}",
+            fleet.address(1)
+        );
         walser().args(line.split_whitespace()).spawn().unwrap()
     };
 
@@ -147,13 +197,23 @@ fn a_redrive_settles_the_acknowledged_letters_while_another_partition_has_no_lea
         format!("{}\n", json!({"value": "job", "headers": headers}))
     });
     assert_eq!(
-        fleet.run_with(1, "topic produce dlq.jobs --json", &letters.collect::<String>()).code,
+        fleet
+            .run_with(
+                1,
+                "topic produce dlq.jobs --json",
+                &letters.collect::<String>()
+            )
+            .code,
         0
     );
 
     fleet.stop(3);
     let done = fleet.run(1, "dlq redrive dlq.jobs");
-    assert_eq!((done.code, done.out.as_str()), (1, "2 letters redriven\n"), "{done:?}");
+    assert_eq!(
+        (done.code, done.out.as_str()),
+        (1, "2 letters redriven\n"),
+        "{done:?}"
+    );
     fleet.start(&[3]);
     assert_eq!(fleet.out(1, "dlq redrive dlq.jobs"), "1 letter redriven\n");
     assert_eq!(fleet.out(1, "topic consume jobs"), "job\n".repeat(3));

@@ -5,13 +5,24 @@ use crate::operator::fleet::{Fleet, until};
 #[test]
 fn five_nodes_survive_two_failures_and_a_removed_one_has_no_vote() {
     let mut fleet = Fleet::of(5, &[]);
-    fleet.out(1, "topic create fixed --partitions 5 --replication-factor 3");
+    fleet.out(
+        1,
+        "topic create fixed --partitions 5 --replication-factor 3",
+    );
     fleet.write(1, "fixed", 0..10);
     fleet.kill(&[1, 2]);
-    until("the others go on", || fleet.run(3, "topic create later").code == 0);
+    until("the others go on", || {
+        fleet.run(3, "topic create later").code == 0
+    });
     fleet.start(&[1]);
-    until("only node 2 is missing", || fleet.run(3, "cluster remove 2").code == 0);
-    let leader = fleet.status(3)["controller"].as_i64().unwrap().try_into().unwrap();
+    until("only node 2 is missing", || {
+        fleet.run(3, "cluster remove 2").code == 0
+    });
+    let leader = fleet.status(3)["controller"]
+        .as_i64()
+        .unwrap()
+        .try_into()
+        .unwrap();
     // Any node may answer, and one that does not lead hears of the voters with the next ping.
     until("three others vote", || {
         let voters = fleet.voters(leader);
@@ -32,7 +43,10 @@ fn five_nodes_survive_two_failures_and_a_removed_one_has_no_vote() {
 fn a_cluster_shrinks_to_one_node() {
     let mut fleet = Fleet::of(2, &[]);
     fleet.out(1, "topic create t --partitions 2");
-    fleet.out(1, "topic create single --partitions 2 --replication-factor 1");
+    fleet.out(
+        1,
+        "topic create single --partitions 2 --replication-factor 1",
+    );
     fleet.until_whole(1, 2);
     fleet.write(1, "t", 0..10);
     fleet.write(1, "single", 0..10);

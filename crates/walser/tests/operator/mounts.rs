@@ -18,19 +18,29 @@ fn use_bucket_of(fleet: &mut Fleet, owner: i32) {
     let dir = bucket(fleet, owner);
     disk().create_dir_all(&dir).unwrap();
     let url: &'static str = format!("remote.storage.url=file://{}", dir.display()).leak();
-    fleet.settings =
-        vec![url, "remote.log.manager.task.interval.ms=100", "log.retention.check.interval.ms=100"];
+    fleet.settings = vec![
+        url,
+        "remote.log.manager.task.interval.ms=100",
+        "log.retention.check.interval.ms=100",
+    ];
 }
 
 fn has_uploaded(fleet: &Fleet, node: i32) -> bool {
     let metrics = fleet.get(node, "/metrics?view=topics");
     let prefix = "walser_topic_bucket_bytes{topic=\"t\"} ";
-    metrics.lines().filter_map(|line| line.strip_prefix(prefix)).any(|bytes| bytes != "0")
+    metrics
+        .lines()
+        .filter_map(|line| line.strip_prefix(prefix))
+        .any(|bytes| bytes != "0")
 }
 
 fn has_first_segment(fleet: &Fleet, node: i32) -> bool {
-    let entries = disk().read_dir(&fleet.folder(node).join("t-0")).unwrap_or_default();
-    entries.iter().any(|entry| entry.name == "00000000000000000000.log")
+    let entries = disk()
+        .read_dir(&fleet.folder(node).join("t-0"))
+        .unwrap_or_default();
+    entries
+        .iter()
+        .any(|entry| entry.name == "00000000000000000000.log")
 }
 
 /// Starts three nodes with a bucket each, and has ten records uploaded. Also returns the node whose bucket has them.
@@ -49,12 +59,16 @@ fn uploaded_to_one_node() -> (Fleet, i32) {
         "topic create t --config remote.storage.enable=true --config local.retention.ms=100",
     );
     fleet.write(1, "t", 0..10);
-    until("the upload", || NODES.into_iter().any(|node| has_uploaded(&fleet, node)));
+    until("the upload", || {
+        NODES.into_iter().any(|node| has_uploaded(&fleet, node))
+    });
 
     // This only gives a wrong deletion the time to happen.
     env::thread::pause(Duration::from_secs(2));
     until("all replicas have the records", || {
-        NODES.into_iter().all(|node| has_first_segment(&fleet, node))
+        NODES
+            .into_iter()
+            .all(|node| has_first_segment(&fleet, node))
     });
 
     let is_used = |node: &i32| !disk().read_dir(&bucket(&fleet, *node)).unwrap().is_empty();
@@ -85,7 +99,11 @@ fn local_retention_resumes_once_all_replicas_have_the_bucket() {
         fleet.until_whole(owner, 3);
     }
 
-    until("local retention", || NODES.into_iter().all(|node| !has_first_segment(&fleet, node)));
+    until("local retention", || {
+        NODES
+            .into_iter()
+            .all(|node| !has_first_segment(&fleet, node))
+    });
     fleet.until_holds(owner, "t", 0..10);
 }
 
@@ -108,19 +126,29 @@ fn the_leader_names_a_stopped_follower_that_holds_back_local_retention() {
     fleet.stop(stopped);
     until("the follower is down", || {
         let status = fleet.status(owner);
-        status["nodes"].as_array().is_some_and(|all| all.iter().any(|it| it["state"] != "alive"))
+        status["nodes"]
+            .as_array()
+            .is_some_and(|all| all.iter().any(|it| it["state"] != "alive"))
     });
-    until("the finding without the follower", || names_only_stopped(&fleet));
+    until("the finding without the follower", || {
+        names_only_stopped(&fleet)
+    });
     assert!(has_first_segment(&fleet, owner));
 
     fleet.start(&[stopped]);
     until("local retention", || !has_first_segment(&fleet, owner));
-    until("the end of the finding", || fleet.problem(owner, "bucket_follower").is_none());
+    until("the end of the finding", || {
+        fleet.problem(owner, "bucket_follower").is_none()
+    });
 }
 
 #[test]
 fn total_retention_frees_the_disks_of_replicas_without_the_bucket() {
     let (fleet, owner) = uploaded_to_one_node();
     fleet.out(owner, "topic alter t --config retention.ms=100");
-    until("retention", || NODES.into_iter().all(|node| !has_first_segment(&fleet, node)));
+    until("retention", || {
+        NODES
+            .into_iter()
+            .all(|node| !has_first_segment(&fleet, node))
+    });
 }

@@ -9,7 +9,9 @@ use crate::support::{Broker, Sandbox};
 /// Sends the header of a Fetch in version 3, as Telegraf's consumer does by default, and waits for the end.
 fn fetch_as_telegraf(address: &str) {
     let mut stream = TcpStream::connect(address).unwrap();
-    stream.write_all(b"\0\0\0\x12\0\x01\0\x03\0\0\0\x07\0\x08Telegraf").unwrap();
+    stream
+        .write_all(b"\0\0\0\x12\0\x01\0\x03\0\0\0\x07\0\x08Telegraf")
+        .unwrap();
 
     let mut answer = Vec::new();
     stream.read_to_end(&mut answer).unwrap();
@@ -31,9 +33,18 @@ fn the_log_names_an_outdated_client_once() {
 
     let mut log = String::new();
     stderr.read_to_string(&mut log).unwrap();
-    let lines: Vec<&str> = log.lines().filter(|line| line.contains("connection closed")).collect();
+    let lines: Vec<&str> = log
+        .lines()
+        .filter(|line| line.contains("connection closed"))
+        .collect();
     assert_eq!(lines.len(), 1, "{log}");
-    for part in ["too old", "Telegraf", "127.0.0.1:", "Fetch version 3", "kafka_version"] {
+    for part in [
+        "too old",
+        "Telegraf",
+        "127.0.0.1:",
+        "Fetch version 3",
+        "kafka_version",
+    ] {
         assert!(lines[0].contains(part), "{part}: {log}");
     }
 }

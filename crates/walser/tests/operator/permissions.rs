@@ -14,7 +14,10 @@ fn mode(path: &Path) -> u32 {
 }
 
 fn entries(dir: &Path) -> Vec<PathBuf> {
-    fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect()
+    fs::read_dir(dir)
+        .unwrap()
+        .map(|entry| entry.unwrap().path())
+        .collect()
 }
 
 /// Everything below `dir`.
@@ -34,7 +37,10 @@ fn exposed(dir: &Path) -> Vec<PathBuf> {
             found.extend(exposed(&path));
         } else if path.is_file() && mode(&path) & 0o004 != 0 {
             let content = disk().read(&path, u64::MAX).unwrap();
-            if content.windows(RECORD.len()).any(|part| part == RECORD.as_bytes()) {
+            if content
+                .windows(RECORD.len())
+                .any(|part| part == RECORD.as_bytes())
+            {
                 found.push(path);
             }
         }
@@ -73,17 +79,31 @@ fn a_start_hides_the_records_of_an_earlier_release_from_other_users() {
     let unrelated = folder.join("client-certs");
     disk().create_dir_all(&unrelated).unwrap();
     expose(&folder);
-    assert!(!exposed(&folder).is_empty(), "the test does not find the record");
+    assert!(
+        !exposed(&folder).is_empty(),
+        "the test does not find the record"
+    );
 
     fleet.start(&[1]);
-    assert_eq!(fleet.out(1, "topic consume t --from start").trim_end(), RECORD);
+    assert_eq!(
+        fleet.out(1, "topic consume t --from start").trim_end(),
+        RECORD
+    );
     fleet.stop(1);
 
     assert_eq!(exposed(&folder), Vec::<PathBuf>::new());
     for private in ["journal", "t-0"] {
-        assert_eq!(mode(&folder.join(private)), 0o750, "{private} must keep the group's access");
+        assert_eq!(
+            mode(&folder.join(private)),
+            0o750,
+            "{private} must keep the group's access"
+        );
     }
-    assert_eq!(mode(&folder), 0o755, "clients must reach the CA's certificate");
+    assert_eq!(
+        mode(&folder),
+        0o755,
+        "clients must reach the CA's certificate"
+    );
     assert_eq!(mode(&unrelated), 0o755, "this directory is the operator's");
 }
 
@@ -108,7 +128,9 @@ fn upload_and_stop(fleet: &mut Fleet, bucket: &Path, count: usize) {
     assert_eq!(done.code, 0, "{}", done.err);
 
     let is_segment = |path: &&PathBuf| path.extension().is_some_and(|it| it == "batches");
-    until("the upload", || tree(bucket).iter().filter(is_segment).count() >= count);
+    until("the upload", || {
+        tree(bucket).iter().filter(is_segment).count() >= count
+    });
     fleet.stop(1);
 }
 
@@ -133,9 +155,16 @@ fn other_users_cannot_read_tiered_records_in_a_directory() {
     assert_eq!(exposed(&bucket), Vec::<PathBuf>::new());
 
     expose(&bucket);
-    assert!(!exposed(&bucket).is_empty(), "the test does not find the record");
+    assert!(
+        !exposed(&bucket).is_empty(),
+        "the test does not find the record"
+    );
     fleet.start(&[1]);
     upload_and_stop(&mut fleet, &bucket, 2);
-    assert_eq!(exposed(&bucket), Vec::<PathBuf>::new(), "an upload corrects an earlier release");
+    assert_eq!(
+        exposed(&bucket),
+        Vec::<PathBuf>::new(),
+        "an upload corrects an earlier release"
+    );
     assert_eq!(mode(&bucket), 0o755, "this directory is the operator's");
 }

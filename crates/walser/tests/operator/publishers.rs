@@ -14,7 +14,9 @@ fn leader(fleet: &Fleet, topic: &str) -> i32 {
 
 /// The values of a topic's records.
 fn words(fleet: &Fleet, node: i32, topic: &str) -> String {
-    let lines = fleet.run(node, &format!("topic consume {topic} --from start")).out;
+    let lines = fleet
+        .run(node, &format!("topic consume {topic} --from start"))
+        .out;
     Vec::from_iter(lines.lines()).join(" ")
 }
 
@@ -38,7 +40,10 @@ fn go_back(fleet: &mut Fleet, node: i32) {
     fleet.restore(node);
     fleet.start(&[node]);
     until("a recovery", || {
-        fleet.run(node, "topic recover --yes").out.contains("partitions recovered")
+        fleet
+            .run(node, "topic recover --yes")
+            .out
+            .contains("partitions recovered")
     });
 }
 
@@ -96,9 +101,13 @@ fn a_full_disk_holds_publishers_back_for_longer_than_a_call_may_take() {
     leaving.publish("leaving");
     leaving.expect("low on disk");
     drop(leaving);
-    until("its exclusive queue goes", || fleet.run(1, "topic describe own").code != 0);
+    until("its exclusive queue goes", || {
+        fleet.run(1, "topic describe own").code != 0
+    });
     nats.send("PUB events 4\r\nnats\r\n");
-    devices.iter_mut().for_each(|(qos, it)| it.post(*qos, "name", &format!("qos{qos}")));
+    devices
+        .iter_mut()
+        .for_each(|(qos, it)| it.post(*qos, "name", &format!("qos{qos}")));
     // A connection whose own message is held still consumes. It acknowledges nothing, or the queue would delete its messages.
     stomp.send("SEND\ndestination:/queue/q\n\nstomp\0SUBSCRIBE\nid:1\nack:client\ndestination:/queue/q\n\n\0");
     stomp.expect("before");
@@ -112,8 +121,12 @@ fn a_full_disk_holds_publishers_back_for_longer_than_a_call_may_take() {
         let all = words(&fleet, 1, topic);
         expected.iter().all(|it| all.matches(it).count() == 1)
     };
-    until("the queue has each message once", || has("q", &["amqp", "leaving", "stomp"]));
-    until("the topic has each message once", || has("mqtt", &["nats", "qos0", "qos1", "qos2"]));
+    until("the queue has each message once", || {
+        has("q", &["amqp", "leaving", "stomp"])
+    });
+    until("the topic has each message once", || {
+        has("mqtt", &["nats", "qos0", "qos1", "qos2"])
+    });
 }
 
 #[test]
@@ -142,7 +155,9 @@ fn subscribers_get_what_is_published_after_a_recovery_of_its_topic() {
     let lost = leader(&fleet, "mqtt");
     let node = lost % 3 + 1;
     let mut publisher = Device::connect(&fleet, node, "publisher");
-    Device::connect(&fleet, node, "behind").subscribe("name").disconnect();
+    Device::connect(&fleet, node, "behind")
+        .subscribe("name")
+        .disconnect();
     publisher.publish(1, "name", "kept");
     back_up(&mut fleet, lost);
 
@@ -168,18 +183,29 @@ fn subscribers_get_what_is_published_after_a_recovery_of_its_topic() {
     silent.0.expect("z");
     silent.disconnect();
     for id in ["away", "late", "silent"] {
-        assert_eq!(Device::connect(&fleet, node, id).take("z"), new, "the session {id}");
+        assert_eq!(
+            Device::connect(&fleet, node, id).take("z"),
+            new,
+            "the session {id}"
+        );
     }
-    assert_eq!(Device::connect(&fleet, node, "behind").take("z"), format!("kept {new}"));
+    assert_eq!(
+        Device::connect(&fleet, node, "behind").take("z"),
+        format!("kept {new}")
+    );
     assert_eq!(member.take("z"), new, "a share whose start was given up");
-    new.split(' ').for_each(|it| nats.expect(format!("\r\n{it}\r\n")));
+    new.split(' ')
+        .for_each(|it| nats.expect(format!("\r\n{it}\r\n")));
 }
 
 #[test]
 fn a_recovered_session_stores_its_new_messages_with_qos_2() {
     let mut fleet = Fleet::of(3, &[PROTOCOLS, "default.replication.factor=1"]);
     // An internal topic ignores the default factor.
-    fleet.out(1, "topic create __mqtt_state --partitions 1 --replication-factor 1");
+    fleet.out(
+        1,
+        "topic create __mqtt_state --partitions 1 --replication-factor 1",
+    );
     Device::connect(&fleet, 1, "meter").disconnect();
 
     let lost = leader(&fleet, "__mqtt_state");
@@ -212,8 +238,12 @@ fn what_a_session_loses_with_a_rule_a_topic_or_a_compaction_is_counted() {
     let compacted = "-c cleanup.policy=compact -c segment.ms=1 -c min.cleanable.dirty.ratio=0";
     fleet.out(1, &format!("topic create c --partitions 1 {compacted}"));
     fleet.out(1, "config set mqtt.rules=a/=a,b/=b,c/=c");
-    Device::connect(&fleet, 1, "away").subscribe("#").disconnect();
-    Device::connect(&fleet, 1, "member").subscribe("$share/g/a/#").disconnect();
+    Device::connect(&fleet, 1, "away")
+        .subscribe("#")
+        .disconnect();
+    Device::connect(&fleet, 1, "member")
+        .subscribe("$share/g/a/#")
+        .disconnect();
 
     let mut publisher = Device::connect(&fleet, 1, "publisher");
     for (name, words) in [("a/x", "1 2"), ("b/x", "1 2 3"), ("c/x", "1 2 3 4 kept")] {
@@ -249,7 +279,10 @@ fn large_messages_wait_for_the_connection_to_their_leader() {
     let follower = leader(&fleet, "q") % 3 + 1;
 
     let body = "x".repeat(15 << 20);
-    let frame = format!("SEND\ndestination:/queue/q\nreceipt:r\ncontent-length:{}\n\n", body.len());
+    let frame = format!(
+        "SEND\ndestination:/queue/q\nreceipt:r\ncontent-length:{}\n\n",
+        body.len()
+    );
     let mut lines = Vec::from_iter((0..8).map(|_| Line::stomp(&fleet, follower)));
     for line in &mut lines {
         line.send(&frame);

@@ -20,12 +20,21 @@ fn a_retention_holds_once_all_nodes_start_with_it() {
         fleet.start(&[node]);
         fleet.until_whole(node, 3);
     }
-    until("a node with the short retention leads", || fleet.partition(1, "t")["leader"] == leader);
+    until("a node with the short retention leads", || {
+        fleet.partition(1, "t")["leader"] == leader
+    });
     // Its retention has run when a topic that asks for it is empty.
-    fleet
-        .out(1, "topic create short --partitions 3 --replication-factor 3 --config retention.ms=1");
+    fleet.out(
+        1,
+        "topic create short --partitions 3 --replication-factor 3 --config retention.ms=1",
+    );
     fleet.write(1, "short", 0..1);
-    until("retention runs", || fleet.run(1, "topic consume short --from start").out.is_empty());
+    until("retention runs", || {
+        fleet
+            .run(1, "topic consume short --from start")
+            .out
+            .is_empty()
+    });
     fleet.until_holds(1, "t", 0..10);
     let warning = fleet.problem(third, "settings").unwrap();
     assert!(
@@ -49,10 +58,19 @@ fn a_shorter_retention_for_one_node_reports_the_value_in_force() {
         let line = format!("config set --broker {node} log.retention.ms=50000 -o json");
         let preview = fleet.run(node, &format!("{line} --dry-run"));
         let done = fleet.run(node, &line);
-        assert!(!preview.err.contains("not in force") || preview.out == done.out, "{preview:?}");
-        assert!(node != 2 || preview.err.contains("not in force"), "{preview:?}");
+        assert!(
+            !preview.err.contains("not in force") || preview.out == done.out,
+            "{preview:?}"
+        );
+        assert!(
+            node != 2 || preview.err.contains("not in force"),
+            "{preview:?}"
+        );
         let rows: serde_json::Value = serde_json::from_str(&done.out).unwrap();
-        (rows[0]["to"].as_str().unwrap().to_owned(), done.err.contains("not in force"))
+        (
+            rows[0]["to"].as_str().unwrap().to_owned(),
+            done.err.contains("not in force"),
+        )
     };
 
     let kept = ("-1".to_owned(), true);
@@ -72,7 +90,10 @@ fn a_follower_that_lacks_the_oldest_records_copies_them_again() {
     // Release 4a70d7a left such a follower behind if its clock was wrong.
     let dir = LogDir::open(&env::Env::system(), &fleet.folder(late), late).unwrap();
     let (id, _) = dir.stored_partitions()[0];
-    dir.open_log("t", 0, id, LogConfig::default()).unwrap().advance_log_start(Offset(7)).unwrap();
+    dir.open_log("t", 0, id, LogConfig::default())
+        .unwrap()
+        .advance_log_start(Offset(7))
+        .unwrap();
     dir.close().unwrap();
     drop(dir);
     let mark = fleet.folder(late).join("t-0/mark");
@@ -88,7 +109,9 @@ fn a_follower_that_lacks_the_oldest_records_copies_them_again() {
     fleet.start(&[second]);
     until("the follower is replaced", || !disk().exists(&mark));
     until("it is back", || {
-        fleet.partition(first, "t")["in_sync"].as_array().is_some_and(|it| it.len() == 3)
+        fleet.partition(first, "t")["in_sync"]
+            .as_array()
+            .is_some_and(|it| it.len() == 3)
     });
     for node in [first, second] {
         fleet.out(late, &format!("cluster drain {node}"));
@@ -148,8 +171,17 @@ fn a_follower_on_a_full_disk_frees_what_its_leader_has_deleted() {
     // The node gives up its ballast on the way.
     let mut fillers = (0..).map(|number| small.0.join(format!("t-0/filler-{number}")));
     until("the disk is full for good", || {
-        let spare = disk().space(&small.0).unwrap().available.saturating_sub(1 << 20);
-        disk().replace(&fillers.next().unwrap(), &vec![0; spare.try_into().unwrap()]).unwrap();
+        let spare = disk()
+            .space(&small.0)
+            .unwrap()
+            .available
+            .saturating_sub(1 << 20);
+        disk()
+            .replace(
+                &fillers.next().unwrap(),
+                &vec![0; spare.try_into().unwrap()],
+            )
+            .unwrap();
         spare == 0 && fleet.problem(1, "ailing").is_some() && fleet.partition(1, "t")["leader"] != 3
     });
     fleet.write(1, "t", 10..20);
@@ -158,5 +190,7 @@ fn a_follower_on_a_full_disk_frees_what_its_leader_has_deleted() {
     let segment = fleet.folder(3).join("t-0/00000000000000000000.log");
     assert!(disk().exists(&segment));
     fleet.out(1, "topic trim t --before 10 --yes");
-    until("the follower deletes its segment", || !disk().exists(&segment));
+    until("the follower deletes its segment", || {
+        !disk().exists(&segment)
+    });
 }

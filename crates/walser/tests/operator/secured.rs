@@ -12,26 +12,40 @@ fn a_waiting_node_is_recovered_with_its_own_certificate() {
     let address = |node: u8| format!("127.{}.250.{node}:19092", 16 + std::process::id() % 200);
     let start = |node: u8, more: &[&str]| -> Command {
         let mut command = walser();
-        command.args(["start", "--secure", "--listen", &address(node), "--data-dir"]);
+        command.args([
+            "start",
+            "--secure",
+            "--listen",
+            &address(node),
+            "--data-dir",
+        ]);
         command.arg(sandbox.path(&node.to_string())).args(more);
         command.args(["--set", "http.listeners=", "--set", "rocketmq.listeners="]);
         command
     };
     let first = Broker::launch(start(1, &[])).ready();
     let mut token = walser();
-    token.args(["cluster", "token", "--data-dir"]).arg(sandbox.path("1"));
+    token
+        .args(["cluster", "token", "--data-dir"])
+        .arg(sandbox.path("1"));
     let token = finished(token, "").out;
-    Broker::launch(start(2, &["--join", token.trim()])).ready().kill();
+    Broker::launch(start(2, &["--join", token.trim()]))
+        .ready()
+        .kill();
     first.kill();
 
     let waiting = Broker::launch(start(2, &[]));
     let ask = |line: &str| {
         let mut command = walser();
-        command.args(line.split(' ')).args(["-b", &address(2), "--cert"]);
+        command
+            .args(line.split(' '))
+            .args(["-b", &address(2), "--cert"]);
         command.arg(sandbox.path("2/security/node.pem"));
         finished(command, "")
     };
-    until("it says whom it waits for", || ask("cluster status").out.contains("Node 1 at"));
+    until("it says whom it waits for", || {
+        ask("cluster status").out.contains("Node 1 at")
+    });
     let recovered = ask("cluster recover --yes");
     assert_eq!(recovered.code, 0, "{recovered:?}");
     assert_eq!(waiting.ready().stop(), Some(0));
@@ -53,7 +67,10 @@ fn only_insecure_opens_a_secured_directory() {
         assert_eq!(Broker::spawn(start(&[option])).stop(), Some(0));
 
         let refused = finished(start(&["--set", "allow.insecure.listeners=true"]), "");
-        assert!(refused.code == 2 && refused.err.contains("--secure"), "{option}: {refused:?}");
+        assert!(
+            refused.code == 2 && refused.err.contains("--secure"),
+            "{option}: {refused:?}"
+        );
     }
 }
 
@@ -70,17 +87,30 @@ fn a_follower_stores_a_new_admin_password_at_its_start() {
     };
     let _leader = Broker::spawn(start(1));
     let mut token = walser();
-    token.args(["cluster", "token", "--data-dir"]).arg(sandbox.path("1"));
+    token
+        .args(["cluster", "token", "--data-dir"])
+        .arg(sandbox.path("1"));
 
     let mut joining = start(2);
     joining.args(["--join", finished(token, "").out.trim()]);
-    joining.env("WALSER_ADMIN_PASSWORD", "correct-horse").stderr(Stdio::piped());
+    joining
+        .env("WALSER_ADMIN_PASSWORD", "correct-horse")
+        .stderr(Stdio::piped());
     let mut follower = Broker::spawn_as_is(joining);
     let mut stderr = follower.take_stderr().unwrap();
 
     let mut list = walser();
-    list.args(["user", "list", "--user", "admin", "-b", &follower.address, "--ca"]);
-    list.arg(sandbox.path("1/security/ca.pem")).env("WALSER_PASSWORD", "correct-horse");
+    list.args([
+        "user",
+        "list",
+        "--user",
+        "admin",
+        "-b",
+        &follower.address,
+        "--ca",
+    ]);
+    list.arg(sandbox.path("1/security/ca.pem"))
+        .env("WALSER_PASSWORD", "correct-horse");
     let listed = finished(list, "");
     follower.kill();
 
@@ -98,7 +128,11 @@ struct AdminSite {
 
 impl AdminSite {
     fn start(&self, node: u8, password: &str, more: &[&str]) -> Broker {
-        let address = format!("127.{}.{}.{node}:19092", 16 + std::process::id() % 200, self.subnet);
+        let address = format!(
+            "127.{}.{}.{node}:19092",
+            16 + std::process::id() % 200,
+            self.subnet
+        );
         let mut command = walser();
         command.args(["start", "--secure", "--listen", &address, "--data-dir"]);
         command.arg(self.sandbox.path(&node.to_string())).args(more);
@@ -114,15 +148,21 @@ impl AdminSite {
 
     fn join(&self, node: u8, password: &str) -> Broker {
         let mut token = walser();
-        token.args(["cluster", "token", "--data-dir"]).arg(self.sandbox.path("1"));
+        token
+            .args(["cluster", "token", "--data-dir"])
+            .arg(self.sandbox.path("1"));
         self.start(node, password, &["--join", finished(token, "").out.trim()])
     }
 
     /// Runs a command as `admin`, and returns whether it succeeded.
     fn run(&self, broker: &Broker, password: &str, line: &str, input: &str) -> bool {
         let mut command = walser();
-        command.args(line.split(' ')).args(["--user", "admin", "-b", &broker.address, "--ca"]);
-        command.arg(self.sandbox.path("1/security/ca.pem")).env("WALSER_PASSWORD", password);
+        command
+            .args(line.split(' '))
+            .args(["--user", "admin", "-b", &broker.address, "--ca"]);
+        command
+            .arg(self.sandbox.path("1/security/ca.pem"))
+            .env("WALSER_PASSWORD", password);
         finished(command, input).code == 0
     }
 
@@ -133,7 +173,10 @@ impl AdminSite {
 
 #[test]
 fn a_restart_does_not_bring_back_a_withdrawn_admin_password() {
-    let site = AdminSite { sandbox: Sandbox::new("withdrawn-password"), subnet: 246 };
+    let site = AdminSite {
+        sandbox: Sandbox::new("withdrawn-password"),
+        subnet: 246,
+    };
     let set = "user password admin --password-stdin";
     let node = site.start(1, "leaked", &[]);
     assert!(site.run(&node, "leaked", set, "typed-first\n"));
@@ -165,7 +208,10 @@ fn a_restart_does_not_bring_back_a_withdrawn_admin_password() {
 
 #[test]
 fn only_a_new_value_of_a_node_changes_the_admin_password() {
-    let site = AdminSite { sandbox: Sandbox::new("rotated-password"), subnet: 245 };
+    let site = AdminSite {
+        sandbox: Sandbox::new("rotated-password"),
+        subnet: 245,
+    };
     let first = site.start(1, "old", &[]);
     let second = site.join(2, "new");
 
@@ -176,7 +222,12 @@ fn only_a_new_value_of_a_node_changes_the_admin_password() {
     let second = site.restart(second, 2, "old");
     assert!(site.accepts(&second, "old"));
 
-    assert!(site.run(&second, "old", "user password admin --password-stdin", "typed\n"));
+    assert!(site.run(
+        &second,
+        "old",
+        "user password admin --password-stdin",
+        "typed\n"
+    ));
     let third = site.join(3, "old");
     assert!(site.accepts(&third, "typed"));
 }
@@ -186,15 +237,21 @@ fn a_user_who_may_not_see_settings_creates_and_lists_a_topic() {
     let sandbox = Sandbox::new("ordinary-user");
     let address = format!("127.{}.248.1:19092", 16 + std::process::id() % 200);
     let mut start = walser();
-    start.args(["start", "--secure", "--listen", &address, "--data-dir"]).arg(sandbox.path("data"));
+    start
+        .args(["start", "--secure", "--listen", &address, "--data-dir"])
+        .arg(sandbox.path("data"));
     start.args(["--set", "http.listeners=", "--set", "rocketmq.listeners="]);
     start.env("WALSER_ADMIN_PASSWORD", "correct-horse");
     let _broker = Broker::spawn(start);
 
     let run = |user: &str, line: &str| {
         let mut command = walser();
-        command.args(line.split(' ')).args(["-b", &address, "--user", user, "--ca"]);
-        command.arg(sandbox.path("data/security/ca.pem")).env("WALSER_PASSWORD", "correct-horse");
+        command
+            .args(line.split(' '))
+            .args(["-b", &address, "--user", user, "--ca"]);
+        command
+            .arg(sandbox.path("data/security/ca.pem"))
+            .env("WALSER_PASSWORD", "correct-horse");
         finished(command, "correct-horse\n")
     };
     let out = |user: &str, line: &str| {
@@ -203,17 +260,29 @@ fn a_user_who_may_not_see_settings_creates_and_lists_a_topic() {
         done.out
     };
     out("admin", "user create app --password-stdin");
-    out("admin", "acl allow app --action create --read --topic orders");
+    out(
+        "admin",
+        "acl allow app --action create --read --topic orders",
+    );
 
-    assert_eq!(out("app", "topic create orders -p 1"), "created topic orders with 1 partition\n");
+    assert_eq!(
+        out("app", "topic create orders -p 1"),
+        "created topic orders with 1 partition\n"
+    );
     assert!(out("app", "topic list").contains("orders"));
 
     let listed = run("app", "dlq list");
-    assert!(listed.code == 0 && listed.err.contains("may not see the settings"), "{listed:?}");
+    assert!(
+        listed.code == 0 && listed.err.contains("may not see the settings"),
+        "{listed:?}"
+    );
 
     // Without `describe` on the cluster, the command would miss the groups that the user may not see.
     out("admin", "acl allow app --cluster --action describe-configs");
-    let refused = run("app", "mirror copy-back old --target-server 127.0.0.1:1 --dry-run");
+    let refused = run(
+        "app",
+        "mirror copy-back old --target-server 127.0.0.1:1 --dry-run",
+    );
     assert_eq!(refused.code, 4, "{refused:?}");
 }
 
@@ -233,11 +302,15 @@ fn a_node_warns_of_the_token_of_another_cluster() {
     }
 
     let mut token = walser();
-    token.args(["cluster", "token", "--data-dir"]).arg(sandbox.path("1"));
+    token
+        .args(["cluster", "token", "--data-dir"])
+        .arg(sandbox.path("1"));
     let token = finished(token, "").out;
     let log_with_token = |node: u8| {
         let mut command = start(node);
-        command.args(["--join", token.trim()]).stderr(Stdio::piped());
+        command
+            .args(["--join", token.trim()])
+            .stderr(Stdio::piped());
         let mut broker = Broker::spawn_as_is(command);
         let mut stderr = broker.take_stderr().unwrap();
         broker.kill();

@@ -22,12 +22,17 @@ struct Site {
 impl Site {
     fn new(subnet: u8) -> Site {
         let net = format!("127.{}.{subnet}", 16 + std::process::id() % 200);
-        Site { sandbox: Sandbox::new("users"), net }
+        Site {
+            sandbox: Sandbox::new("users"),
+            net,
+        }
     }
 
     fn command(&self, line: &str) -> Command {
         let mut command = walser();
-        command.args(line.split_whitespace()).current_dir(self.sandbox.path(""));
+        command
+            .args(line.split_whitespace())
+            .current_dir(self.sandbox.path(""));
         command
     }
 
@@ -42,12 +47,17 @@ impl Site {
     }
 
     fn start(&self, node: u8, more: &str) -> Broker {
-        Broker::launch(self.start_command(node, more)).for_long_test().ready()
+        Broker::launch(self.start_command(node, more))
+            .for_long_test()
+            .ready()
     }
 
     /// Runs a command as `user`, with `input` on its standard input.
     fn run_as(&self, user: &str, line: &str, input: &str) -> Refusal {
-        let login = format!("-b {}.1:19092 --ca 1/security/ca.pem --user {user}", self.net);
+        let login = format!(
+            "-b {}.1:19092 --ca 1/security/ca.pem --user {user}",
+            self.net
+        );
         let mut command = self.command(&format!("{line} {login}"));
         command.env("WALSER_PASSWORD", PASSWORD);
         finished(command, input)
@@ -68,7 +78,10 @@ impl Site {
     }
 
     fn admits(&self, certificate: &str) -> bool {
-        let login = format!("-b {}.1:19093 --ca 1/security/ca.pem --cert {certificate}", self.net);
+        let login = format!(
+            "-b {}.1:19093 --ca 1/security/ca.pem --cert {certificate}",
+            self.net
+        );
         finished(self.command(&format!("topic list {login}")), "").code == 0
     }
 
@@ -78,7 +91,11 @@ impl Site {
 
     /// Sends a request such as `GET /api/users`, and returns the status and the body.
     fn http(&self, request: &str, authorization: &str, body: &str) -> (u16, Value) {
-        let port = if request.contains("/api/v1/") { 19094 } else { 19095 };
+        let port = if request.contains("/api/v1/") {
+            19094
+        } else {
+            19095
+        };
         let mut stream = std::net::TcpStream::connect(format!("{}.1:{port}", self.net)).unwrap();
         let text = format!(
             "{request} HTTP/1.0\r\nhost: localhost\r\nauthorization: {authorization}\r\n\
@@ -109,9 +126,15 @@ fn a_new_user_gets_nothing_of_a_deleted_one() {
     assert!(site.admits("old.pem"));
 
     let preview = site.run_as("admin", "user delete app --dry-run", "");
-    assert!(preview.err.contains("allow User:app read on topic orders"), "{preview:?}");
+    assert!(
+        preview.err.contains("allow User:app read on topic orders"),
+        "{preview:?}"
+    );
     let preview = site.as_admin("user delete app --dry-run -o json");
-    assert!(preview.contains("allow User:app read on topic orders"), "{preview}");
+    assert!(
+        preview.contains("allow User:app read on topic orders"),
+        "{preview}"
+    );
     site.as_admin("user delete app");
     assert!(!site.admits("old.pem"));
     assert_eq!(site.run_as("admin", "user delete app", "").code, 5);
@@ -139,22 +162,39 @@ fn the_last_administrator_stays() {
 
     for line in ["user delete admin --dry-run", "user delete admin"] {
         let refused = site.run_as("admin", line, "");
-        assert!(refused.code != 0 && refused.err.contains(reason), "{line}: {refused:?}");
+        assert!(
+            refused.code != 0 && refused.err.contains(reason),
+            "{line}: {refused:?}"
+        );
     }
     let (_, remains) = site.http("GET /api/v1/users/admin/remains", &admin, "");
     assert!(remains["refusal"].to_string().contains(reason), "{remains}");
     for request in ["DELETE /api/v1/users/admin", "DELETE /api/users/admin"] {
         let (status, body) = site.http(request, &admin, "");
-        assert!(status == 400 && body.to_string().contains(reason), "{request}: {status} {body}");
+        assert!(
+            status == 400 && body.to_string().contains(reason),
+            "{request}: {status} {body}"
+        );
     }
 
     site.as_admin("user create ops --password-stdin");
     site.as_admin("acl allow ops --cluster --action alter");
     site.as_admin("user delete admin");
     let refused = site.run_as("ops", "acl remove ops", "");
-    assert!(refused.err.contains("'ops' is the last administrator"), "{refused:?}");
-    let (status, body) = site.http("PUT /api/users/ops", &basic("ops", PASSWORD), r#"{"tags":""}"#);
-    assert_eq!(site.run_as("ops", "user create next", "").code, 0, "after {status} {body}");
+    assert!(
+        refused.err.contains("'ops' is the last administrator"),
+        "{refused:?}"
+    );
+    let (status, body) = site.http(
+        "PUT /api/users/ops",
+        &basic("ops", PASSWORD),
+        r#"{"tags":""}"#,
+    );
+    assert_eq!(
+        site.run_as("ops", "user create next", "").code,
+        0,
+        "after {status} {body}"
+    );
 }
 
 #[test]
@@ -163,14 +203,21 @@ fn a_notification_token_ends_with_the_login_that_made_it() {
     let _node = site.start(1, "");
     let admin = basic("admin", PASSWORD);
     let template = r#"{"title": "Soon", "fields": [{"name": "thing1", "label": "Course"}]}"#;
-    let (status, _) = site.http("PUT /api/v1/notify/apps/school/templates/soon", &admin, template);
+    let (status, _) = site.http(
+        "PUT /api/v1/notify/apps/school/templates/soon",
+        &admin,
+        template,
+    );
     assert!(status < 300);
     site.as_admin("user create server --password-stdin");
     site.as_admin("acl allow server --read --write --notify school");
 
     let token_from = |login: &str| {
-        let (_, made) =
-            site.http("POST /api/v1/notify/apps/school/tokens", login, r#"{"user":"ada"}"#);
+        let (_, made) = site.http(
+            "POST /api/v1/notify/apps/school/tokens",
+            login,
+            r#"{"user":"ada"}"#,
+        );
         format!("Bearer {}", made["token"].as_str().unwrap())
     };
     let works = |token: &str| site.http("GET /api/v1/notify/me", token, "").0 == 200;
@@ -207,17 +254,25 @@ fn a_removed_node_loses_its_keys() {
     let join = format!("--join {}", site.local("cluster token --data-dir 1"));
     let second = site.start(2, &join);
 
-    let pem = disk().read(&site.sandbox.path("2/security/node.pem"), 1 << 20).unwrap();
-    site.sandbox.write("copied.pem", &String::from_utf8(pem).unwrap());
+    let pem = disk()
+        .read(&site.sandbox.path("2/security/node.pem"), 1 << 20)
+        .unwrap();
+    site.sandbox
+        .write("copied.pem", &String::from_utf8(pem).unwrap());
     assert!(site.admits("copied.pem"));
 
     site.as_admin("cluster remove 2");
     assert_eq!(second.ended(), Some(0));
     assert!(!site.has("2/security/node.pem") && !site.has("2/security/ca-key.pem"));
-    until("the cluster refuses the node's key", || !site.admits("copied.pem"));
+    until("the cluster refuses the node's key", || {
+        !site.admits("copied.pem")
+    });
 
     let refused = finished(site.start_command(2, ""), "");
-    assert!(refused.code != 0 && refused.err.contains("walser cluster token"), "{refused:?}");
+    assert!(
+        refused.code != 0 && refused.err.contains("walser cluster token"),
+        "{refused:?}"
+    );
     let second = site.start(2, &join);
     assert_eq!(second.stop(), Some(0));
     assert!(site.has("2/security/ca-key.pem") && !site.has("2/security/removed"));
@@ -231,8 +286,11 @@ fn a_deletion_releases_no_denied_message_and_opens_no_resource() {
     let send_later = |user: &str, value: &str| {
         site.as_admin(&format!("user create {user} --password-stdin"));
         site.as_admin(&format!("acl allow {user} --write --topic later"));
-        let sent =
-            site.run_as(user, "topic produce later --header walser-deliver-after=6000", value);
+        let sent = site.run_as(
+            user,
+            "topic produce later --header walser-deliver-after=6000",
+            value,
+        );
         assert_eq!(sent.code, 0, "{sent:?}");
     };
 
@@ -242,18 +300,31 @@ fn a_deletion_releases_no_denied_message_and_opens_no_resource() {
     send_later("eve", "denied\n");
     site.as_admin("acl deny eve --write --topic later");
     site.as_admin("user delete eve");
-    assert!(site.run_as("admin", "acl test eve write later", "").out.contains("deleted"));
+    assert!(
+        site.run_as("admin", "acl test eve write later", "")
+            .out
+            .contains("deleted")
+    );
     send_later("eve", "of the next user\n");
-    until("the second one is due", || site.as_admin("topic consume later").contains("next user"));
+    until("the second one is due", || {
+        site.as_admin("topic consume later").contains("next user")
+    });
     assert!(!site.as_admin("topic consume later").contains("denied"));
 
     site.as_admin("acl allow hr --write --topic payroll");
     site.as_admin("user delete hr");
-    assert_eq!(site.run_as("admin", "acl test eve write payroll", "").code, 4);
+    assert_eq!(
+        site.run_as("admin", "acl test eve write payroll", "").code,
+        4
+    );
 
     let password = r#"{"password": "correct-horse"}"#;
     let admin = basic("admin", PASSWORD);
-    assert_eq!(site.http("PUT /api/v1/users/hr%20(deleted)", &admin, password).0, 400);
+    assert_eq!(
+        site.http("PUT /api/v1/users/hr%20(deleted)", &admin, password)
+            .0,
+        400
+    );
 }
 
 #[test]
@@ -270,11 +341,17 @@ fn the_audit_log_has_old_and_new_values_but_no_secret() {
     }
     site.as_admin("cluster rebalance --pause");
     site.as_admin("config set --broker 1 log.retention.ms=4444444");
-    site.run_as("admin", "config set remote.storage.endpoint=http://me:hunter2@127.0.0.1:1", "");
+    site.run_as(
+        "admin",
+        "config set remote.storage.endpoint=http://me:hunter2@127.0.0.1:1",
+        "",
+    );
     site.as_admin("topic delete orders --yes");
     assert_eq!(node.stop(), Some(0));
 
-    let log = disk().read(&site.sandbox.path("1/security/audit.log"), 1 << 20).unwrap();
+    let log = disk()
+        .read(&site.sandbox.path("1/security/audit.log"), 1 << 20)
+        .unwrap();
     let log = String::from_utf8(log).unwrap();
     for change in [
         r#"{"name":"partitions","old":null,"new":"2"}"#,
@@ -287,6 +364,9 @@ fn the_audit_log_has_old_and_new_values_but_no_secret() {
     ] {
         assert_eq!(log.matches(change).count(), 1, "{change} in {log}");
     }
-    assert!(!log.contains("9999999") && !log.contains("hunter2"), "{log}");
+    assert!(
+        !log.contains("9999999") && !log.contains("hunter2"),
+        "{log}"
+    );
     assert!(!log.contains("Envelope"), "{log}");
 }

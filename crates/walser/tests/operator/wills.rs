@@ -16,7 +16,9 @@ fn an_old_will_does_not_mark_a_connected_device_as_offline() {
     fleet.kill(&[3]);
 
     // A client id is free again once the will of its last connection is dealt with.
-    until("node 3 is fenced", || fleet.problem(1, "node_down").is_some());
+    until("node 3 is fenced", || {
+        fleet.problem(1, "node_down").is_some()
+    });
     let _again =
         ["clean-old", "clean-lost", "clean-sharing"].map(|id| Device::connect(&fleet, 2, id));
 
@@ -27,5 +29,9 @@ fn an_old_will_does_not_mark_a_connected_device_as_offline() {
     };
     assert_eq!(status("status/gone"), "offline end");
     assert_eq!(status("status/back"), "online end");
-    assert_eq!(status("status/shared"), "offline end", "an earlier connection is another device");
+    assert_eq!(
+        status("status/shared"),
+        "offline end",
+        "an earlier connection is another device"
+    );
 }

@@ -13,7 +13,10 @@ const ARCHIVE_BYTES_MAX: usize = 64 << 20;
 
 /// The path of a file of a release.
 pub fn file(commit: &str, name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released").join(commit).join(name)
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("tests/released")
+        .join(commit)
+        .join(name)
 }
 
 /// The text in a file of a release.
@@ -46,7 +49,8 @@ pub fn unpack(archive: &Path, to: &Path) {
             b'5' => disk().create_dir_all(&to.join(&name)).unwrap(),
             b'0' => {
                 let file = disk().open(&to.join(&name), OpenMode::CreateNew).unwrap();
-                file.write_all_at(&[IoSlice::new(&after[..len])], 0).unwrap();
+                file.write_all_at(&[IoSlice::new(&after[..len])], 0)
+                    .unwrap();
             }
             other => panic!("{name} is neither a file nor a directory, but of kind {other}"),
         }

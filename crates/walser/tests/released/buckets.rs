@@ -17,7 +17,10 @@ pub async fn node_opens(commit: &str) {
         check(&broker, commit).await;
 
         let described = broker.out(&["topic", "describe", "orders"]);
-        assert!(described.contains("old"), "the topic has lost its mirror: {described}");
+        assert!(
+            described.contains("old"),
+            "the topic has lost its mirror: {described}"
+        );
         broker.kill();
     }
 }
@@ -26,7 +29,9 @@ pub async fn backup_restores(commit: &str) {
     let sandbox = unpack(commit);
     let mut restore = walser();
     restore.args(["backup", "restore", "backups", "--data-dir", "restored"]);
-    restore.current_dir(sandbox.path("")).env("WALSER_BACKUP_PASSWORD", BACKUP_PASSWORD);
+    restore
+        .current_dir(sandbox.path(""))
+        .env("WALSER_BACKUP_PASSWORD", BACKUP_PASSWORD);
     let done = finished(restore, "");
     assert_eq!(done.code, 0, "{done:?}");
 
@@ -42,14 +47,25 @@ fn unpack(commit: &str) -> Sandbox {
 fn start(sandbox: &Sandbox, data_dir: &str) -> Broker {
     let mut command = walser();
     command.args(["start", "--port=0", "--set=log.retention.ms=-1"]);
-    command.arg(format!("--set=remote.storage.url=file://{}", sandbox.path("bucket").display()));
-    command.arg(format!("--set=mirror.sources.dir={}", sandbox.path("sources").display()));
+    command.arg(format!(
+        "--set=remote.storage.url=file://{}",
+        sandbox.path("bucket").display()
+    ));
+    command.arg(format!(
+        "--set=mirror.sources.dir={}",
+        sandbox.path("sources").display()
+    ));
     command.arg("--data-dir").arg(sandbox.path(data_dir));
     Broker::spawn(command)
 }
 
 async fn check(broker: &Broker, commit: &str) {
-    let topics = contents(&connect(&broker.address).await, &[]).await.unwrap();
+    let topics = contents(&connect(&broker.address).await, &[])
+        .await
+        .unwrap();
     let policies = broker.json(&["amqp", "policy", "list"]);
-    assert_eq!(format!("{topics}{policies}\n"), archive::text(commit, "buckets.contents"));
+    assert_eq!(
+        format!("{topics}{policies}\n"),
+        archive::text(commit, "buckets.contents")
+    );
 }

@@ -61,12 +61,16 @@ pub async fn opens(commit: &str) {
         if start == "second" {
             // A replica that is in sync only in the old metadata drops out before these are acknowledged.
             for partition in ["0", "1", "2"] {
-                nodes[0]
-                    .out_with(&["topic", "produce", "orders", "--partition", partition], "new\n");
+                nodes[0].out_with(
+                    &["topic", "produce", "orders", "--partition", partition],
+                    "new\n",
+                );
             }
         }
 
-        timeout(STUCK_AFTER, wait_until_whole(&cluster)).await.expect("all replicas are in sync");
+        timeout(STUCK_AFTER, wait_until_whole(&cluster))
+            .await
+            .expect("all replicas are in sync");
         nodes.into_iter().for_each(Broker::kill);
     }
 }
@@ -75,12 +79,19 @@ pub async fn opens(commit: &str) {
 pub async fn reserve_ports(guard: u16) -> Listener {
     let until = Deadline::after(4 * STUCK_AFTER);
     loop {
-        match Env::system().net.listen(([127, 0, 0, 1], guard).into()).await {
+        match Env::system()
+            .net
+            .listen(([127, 0, 0, 1], guard).into())
+            .await
+        {
             Ok(listener) => return listener,
             Err(error) if error.kind() == ErrorKind::AddrInUse && !until.has_passed() => {
                 sleep(PAUSE).await;
             }
-            Err(error) => panic!("this test needs the ports {} to {guard}: {error}", guard - 29),
+            Err(error) => panic!(
+                "this test needs the ports {} to {guard}: {error}",
+                guard - 29
+            ),
         }
     }
 }
@@ -89,11 +100,22 @@ pub async fn reserve_ports(guard: u16) -> Listener {
 fn command(sandbox: &Sandbox, node: u16) -> Command {
     let [open, login, rocketmq] = [0, 1, 2].map(|n| format!("127.0.0.1:{}", 20500 + 10 * node + n));
     let mut command = walser();
-    command.args(["start", "--data-dir"]).arg(sandbox.path(&format!("node{node}")));
-    command.arg(format!("--set=listeners=PLAINTEXT://{open},SASL_PLAINTEXT://{login}"));
+    command
+        .args(["start", "--data-dir"])
+        .arg(sandbox.path(&format!("node{node}")));
+    command.arg(format!(
+        "--set=listeners=PLAINTEXT://{open},SASL_PLAINTEXT://{login}"
+    ));
     command.arg(format!("--set=rocketmq.listeners={rocketmq}"));
-    command.args(["--set=http.listeners=", "--set=sasl.enabled.mechanisms=SCRAM-SHA-256"]);
-    command.args(["--set=super.users=User:ANONYMOUS", "--set=log.retention.ms=-1", KEEP_OFFSETS]);
+    command.args([
+        "--set=http.listeners=",
+        "--set=sasl.enabled.mechanisms=SCRAM-SHA-256",
+    ]);
+    command.args([
+        "--set=super.users=User:ANONYMOUS",
+        "--set=log.retention.ms=-1",
+        KEEP_OFFSETS,
+    ]);
     if node > 1 {
         command.args(["--join", OPEN]);
     }
@@ -121,13 +143,17 @@ async fn abort_open_transaction(cluster: &Cluster) {
         ..InitProducerIdRequest::default()
     };
     loop {
-        let coordinator =
-            cluster.connect_to_coordinator(CoordinatorKind::Transaction, OPEN_TRANSACTION).await;
+        let coordinator = cluster
+            .connect_to_coordinator(CoordinatorKind::Transaction, OPEN_TRANSACTION)
+            .await;
         let answer = coordinator.unwrap().send(&request).await.unwrap();
         match ErrorCode::from_wire(answer.error_code) {
             ErrorCode::None => return,
             ErrorCode::ConcurrentTransactions => {}
-            code => assert!(code.is_retriable(), "the transaction is not aborted: {code}"),
+            code => assert!(
+                code.is_retriable(),
+                "the transaction is not aborted: {code}"
+            ),
         }
         cluster.invalidate_coordinator(CoordinatorKind::Transaction, OPEN_TRANSACTION);
         sleep(PAUSE).await;
@@ -142,27 +168,59 @@ async fn describe(cluster: &Cluster, sandbox: &Sandbox) -> Result<String, Client
         let topic = queue.topic_partition.topic;
         let partition = queue.topic_partition.partition;
         let left = queue.lag;
-        writeln!(text, "  {topic} {partition}: from {}, {left:?} left", queue.start_offset)
-            .unwrap();
+        writeln!(
+            text,
+            "  {topic} {partition}: from {}, {left:?} left",
+            queue.start_offset
+        )
+        .unwrap();
     }
 
     let login = sandbox.write("app.properties", APP_LOGIN);
     for topic in ["jobs", "orders"] {
         let mut command = walser();
-        command.args(["topic", "consume", topic, "--max=1", "-b", LOGIN, "--command-config"]);
+        command.args([
+            "topic",
+            "consume",
+            topic,
+            "--max=1",
+            "-b",
+            LOGIN,
+            "--command-config",
+        ]);
         command.arg(&login);
-        writeln!(text, "app reads {topic}: exit code {}", finished(command, "").code).unwrap();
+        writeln!(
+            text,
+            "app reads {topic}: exit code {}",
+            finished(command, "").code
+        )
+        .unwrap();
     }
 
     let listings: [(&str, &[&str], &[&str]); 3] = [
-        ("user", &["user", "list", "-b", OPEN], &["user", "mechanisms"]),
-        ("acl", &["acl", "list", "-b", OPEN], &["effect", "principal", "action", "kind", "name"]),
-        ("quota", &["quota", "list", "-b", OPEN], &["user", "client_id", "quota", "per_second"]),
+        (
+            "user",
+            &["user", "list", "-b", OPEN],
+            &["user", "mechanisms"],
+        ),
+        (
+            "acl",
+            &["acl", "list", "-b", OPEN],
+            &["effect", "principal", "action", "kind", "name"],
+        ),
+        (
+            "quota",
+            &["quota", "list", "-b", OPEN],
+            &["user", "client_id", "quota", "per_second"],
+        ),
     ];
 
     for (title, arguments, columns) in listings {
         for row in rows(arguments) {
-            let cells: Vec<_> = columns.iter().map(|column| row[column].to_string()).collect();
+            let cells: Vec<_> = columns
+                .iter()
+                .map(|column| row[column].to_string())
+                .collect();
             writeln!(text, "{title} {}", cells.join(" ")).unwrap();
         }
     }

@@ -36,7 +36,13 @@ pub async fn contents(cluster: &Cluster, groups: &[&str]) -> Result<String, Clie
         settings.sort_by(|one, other| one.name.cmp(&other.name));
         write!(text, "{}", topic.name).unwrap();
         for setting in settings {
-            write!(text, " {}={}", setting.name, setting.value.unwrap_or_default()).unwrap();
+            write!(
+                text,
+                " {}={}",
+                setting.name,
+                setting.value.unwrap_or_default()
+            )
+            .unwrap();
         }
 
         text.push('\n');
@@ -70,16 +76,23 @@ async fn read(
     cluster: &Cluster,
     place: TopicPartition,
 ) -> Result<(Offset, Offset, Vec<ConsumedRecord>), ClientError> {
-    let options = ConsumerOptions { isolation: Isolation::ReadCommitted, ..Default::default() };
+    let options = ConsumerOptions {
+        isolation: Isolation::ReadCommitted,
+        ..Default::default()
+    };
     let mut consumer = Consumer::new(cluster, options);
-    consumer.assign([(place.clone(), OffsetSpec::Earliest)]).await?;
+    consumer
+        .assign([(place.clone(), OffsetSpec::Earliest)])
+        .await?;
     let mut records = Vec::new();
     loop {
         records.extend(consumer.poll(Duration::from_millis(10)).await?);
         let state = consumer.state(&place).unwrap();
-        if let (Some(start), Some(end), 0) =
-            (state.log_start, state.high_watermark, state.lag().unwrap_or(1))
-        {
+        if let (Some(start), Some(end), 0) = (
+            state.log_start,
+            state.high_watermark,
+            state.lag().unwrap_or(1),
+        ) {
             return Ok((start, end, records));
         }
     }
@@ -102,7 +115,11 @@ fn digest(records: &[ConsumedRecord]) -> String {
             put(&mut bytes, header.value.as_deref());
         }
     }
-    format!("{} records {:08x}", records.len(), records::crc::crc32c(&bytes))
+    format!(
+        "{} records {:08x}",
+        records.len(),
+        records::crc::crc32c(&bytes)
+    )
 }
 
 /// The digest of the newest record of each key. Compaction promises to keep only these.
@@ -111,7 +128,10 @@ fn newest_of_keys(end: Offset, records: Vec<ConsumedRecord>) -> String {
     for record in records {
         newest.insert(record.key.clone(), record);
     }
-    let left: Vec<_> = newest.into_values().filter(|record| record.value.is_some()).collect();
+    let left: Vec<_> = newest
+        .into_values()
+        .filter(|record| record.value.is_some())
+        .collect();
     format!("..{end} {}", digest(&left))
 }
 

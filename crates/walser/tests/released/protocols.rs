@@ -39,14 +39,23 @@ pub async fn opens(commit: &str) {
     let _ports = reserve_ports(GUARD_PORT).await;
     for is_restarted in [false, true] {
         let sandbox = Sandbox::new("protocols");
-        archive::unpack(&archive::file(commit, "protocols.tar.zst"), &sandbox.path(""));
+        archive::unpack(
+            &archive::file(commit, "protocols.tar.zst"),
+            &sandbox.path(""),
+        );
         if is_restarted {
             let nodes = start(&sandbox).await;
-            timeout(STUCK_AFTER, wait_until_upgraded(&nodes)).await.expect("the version rises");
+            timeout(STUCK_AFTER, wait_until_upgraded(&nodes))
+                .await
+                .expect("the version rises");
         }
         let nodes = start(&sandbox).await;
         let found = describe(&nodes[0]);
-        assert_eq!(still_true(&found), still_true(&expected), "restarted: {is_restarted}");
+        assert_eq!(
+            still_true(&found),
+            still_true(&expected),
+            "restarted: {is_restarted}"
+        );
     }
 }
 
@@ -61,13 +70,20 @@ pub async fn refuses_old_node(commit: &str) {
         archive::unpack(&archive::file(commit, "protocols.tar.zst"), &copy.path(""));
     }
 
-    let mut old_node = Env::system().net.listen(([127, 0, 0, 1], KAFKA + 10).into()).await.unwrap();
+    let mut old_node = Env::system()
+        .net
+        .listen(([127, 0, 0, 1], KAFKA + 10).into())
+        .await
+        .unwrap();
     let answering = env::spawn(async move {
         let (mut stream, _) = old_node.accept().await.unwrap();
         let mut request = vec![0; stream.read_u32().await.unwrap() as usize];
         stream.read_exact(&mut request).await.unwrap();
         let error_code = wire::ErrorCode::InvalidRequest.number();
-        let response = EnvelopeResponse { error_code, ..EnvelopeResponse::default() };
+        let response = EnvelopeResponse {
+            error_code,
+            ..EnvelopeResponse::default()
+        };
         let frame = wire::frame::encode_response(0, 0, &response).unwrap();
         stream.write_all(&frame.to_bytes().unwrap()).await.unwrap();
     });
@@ -81,18 +97,28 @@ pub async fn refuses_old_node(commit: &str) {
         .args([untouched.path(""), sandbox.path("")])
         .output()
         .unwrap();
-    assert!(diff.status.success(), "{}", String::from_utf8_lossy(&diff.stdout));
+    assert!(
+        diff.status.success(),
+        "{}",
+        String::from_utf8_lossy(&diff.stdout)
+    );
 }
 
 fn still_true(text: &str) -> Vec<&str> {
     let may_be_due = Env::system().clock.wall_ms() >= LAST_REMINDER_NOT_BEFORE_MS;
-    text.lines().filter(|line| !(may_be_due && line.contains(UNTIL_DUE))).collect()
+    text.lines()
+        .filter(|line| !(may_be_due && line.contains(UNTIL_DUE)))
+        .collect()
 }
 
 async fn start(sandbox: &Sandbox) -> [Broker; 3] {
-    let nodes = [1, 2, 3].map(|node| Broker::launch(command(sandbox, node))).map(Launched::ready);
+    let nodes = [1, 2, 3]
+        .map(|node| Broker::launch(command(sandbox, node)))
+        .map(Launched::ready);
     let cluster = connect(&nodes[0].address).await;
-    timeout(STUCK_AFTER, wait_until_whole(&cluster)).await.expect("the cluster becomes whole");
+    timeout(STUCK_AFTER, wait_until_whole(&cluster))
+        .await
+        .expect("the cluster becomes whole");
     nodes
 }
 
@@ -110,9 +136,16 @@ async fn wait_until_upgraded(nodes: &[Broker]) {
 fn command(sandbox: &Sandbox, node: u16) -> Command {
     let address = |port: u16| format!("127.0.0.1:{}", port + 10 * (node - 1));
     let mut command = walser();
-    command.args(["start", "--data-dir"]).arg(sandbox.path(&format!("node{node}")));
+    command
+        .args(["start", "--data-dir"])
+        .arg(sandbox.path(&format!("node{node}")));
     command.arg(format!("--set=listeners=PLAINTEXT://{}", address(KAFKA)));
-    for (name, port) in [("http", HTTP), ("mqtt", MQTT), ("amqp", AMQP), ("nats", NATS)] {
+    for (name, port) in [
+        ("http", HTTP),
+        ("mqtt", MQTT),
+        ("amqp", AMQP),
+        ("nats", NATS),
+    ] {
         command.arg(format!("--set={name}.listeners={}", address(port)));
     }
 
@@ -128,9 +161,14 @@ fn describe(node: &Broker) -> String {
     let mut text = String::new();
     let mut say = |title: &str, lines: Vec<String>| {
         writeln!(text, "{title}").unwrap();
-        lines.iter().for_each(|line| writeln!(text, "  {line}").unwrap());
+        lines
+            .iter()
+            .for_each(|line| writeln!(text, "  {line}").unwrap());
     };
-    say("waiting for a session", mqtt_messages(MQTT, "away", None, 6));
+    say(
+        "waiting for a session",
+        mqtt_messages(MQTT, "away", None, 6),
+    );
 
     let mut retained = mqtt_messages(MQTT, "new", Some("plant/#"), 3);
     retained.sort();
@@ -138,14 +176,24 @@ fn describe(node: &Broker) -> String {
     let mut channel = Amqp::open(AMQP);
     channel.publish("orders", "paid.late", "routed today");
     for queue in ["billing", "dead letters"] {
-        say(&format!("queue {queue}"), std::iter::from_fn(|| channel.get(queue)).collect());
+        say(
+            &format!("queue {queue}"),
+            std::iter::from_fn(|| channel.get(queue)).collect(),
+        );
     }
 
     let state = |name| format!("{name} {}", actor_state(NATS, "account.*", name));
     say("actors", ["account.ada", "account.bob"].map(state).into());
     say("notices", notices());
     say("schemas", schemas());
-    let decoded = node.out(&["topic", "consume", "typed", "--from=start", "--max=1", "--decode"]);
+    let decoded = node.out(&[
+        "topic",
+        "consume",
+        "typed",
+        "--from=start",
+        "--max=1",
+        "--decode",
+    ]);
     say("decoded", vec![decoded.trim().to_owned()]);
     text
 }
@@ -158,19 +206,34 @@ fn get(path: &str, token: Option<&str>) -> Value {
 
 /// The items of a list, or of the only list in an object.
 fn items(page: &Value) -> &[Value] {
-    page.as_array().or_else(|| page.as_object()?.values().find_map(Value::as_array)).unwrap()
+    page.as_array()
+        .or_else(|| page.as_object()?.values().find_map(Value::as_array))
+        .unwrap()
 }
 
 fn notices() -> Vec<String> {
-    let post =
-        |path: &str, body| http(HTTP, &format!("POST {NOTIFY}/apps/school/{path}"), None, body);
+    let post = |path: &str, body| {
+        http(
+            HTTP,
+            &format!("POST {NOTIFY}/apps/school/{path}"),
+            None,
+            body,
+        )
+    };
     let (_, login) = post("tokens", r#"{"user": "ada"}"#);
     let inbox = get(&format!("{NOTIFY}/me/inbox"), login["token"].as_str());
     let oldest = items(&inbox).last().expect("the inbox has a notice");
     let mut lines = vec![format!("{} {}", oldest["title"], oldest["text"])];
-    lines.push(format!("{UNTIL_DUE}{} of {} unread", inbox["unread"], items(&inbox).len()));
+    lines.push(format!(
+        "{UNTIL_DUE}{} of {} unread",
+        inbox["unread"],
+        items(&inbox).len()
+    ));
 
-    let waiting = get(&format!("{NOTIFY}/apps/school/messages?state=waiting"), None);
+    let waiting = get(
+        &format!("{NOTIFY}/apps/school/messages?state=waiting"),
+        None,
+    );
     lines.push(format!("{UNTIL_DUE}{} scheduled", items(&waiting).len()));
     lines.push(format!(
         "{UNTIL_DUE}one credit is left: {:?}",
@@ -186,7 +249,11 @@ fn schemas() -> Vec<String> {
         let path = format!("/registry/subjects/{subject}/versions");
         for version in items(&get(&path, None)) {
             let found = get(&format!("{path}/{version}"), None);
-            let schema: String = found["schema"].as_str().unwrap().split_whitespace().collect();
+            let schema: String = found["schema"]
+                .as_str()
+                .unwrap()
+                .split_whitespace()
+                .collect();
             lines.push(format!("{subject} {version} id {} {schema}", found["id"]));
         }
     }

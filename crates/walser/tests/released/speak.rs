@@ -23,7 +23,10 @@ impl Line {
     fn is_silent_for(&mut self, time: Duration) -> bool {
         self.0.get_ref().set_read_timeout(Some(time)).unwrap();
         let is_silent = self.0.fill_buf().is_err();
-        self.0.get_ref().set_read_timeout(Some(STUCK_AFTER)).unwrap();
+        self.0
+            .get_ref()
+            .set_read_timeout(Some(STUCK_AFTER))
+            .unwrap();
         is_silent
     }
 
@@ -35,7 +38,9 @@ impl Line {
 }
 
 fn number(bytes: &[u8]) -> usize {
-    bytes.iter().fold(0, |sum, byte| sum << 8 | usize::from(*byte))
+    bytes
+        .iter()
+        .fold(0, |sum, byte| sum << 8 | usize::from(*byte))
 }
 
 /// A text after its length, which takes `width` bytes.
@@ -58,11 +63,20 @@ fn text(bytes: &[u8]) -> String {
 pub fn mqtt_messages(port: u16, client: &str, filter: Option<&str>, count: usize) -> Vec<String> {
     const PUBLISH: u8 = 3;
     let mut line = Line::to(port);
-    line.send(&[&[0x10], &sized(1, [&b"\0\x04MQTT\x04\0\0\0"[..], &sized(2, client)].concat())]);
+    line.send(&[
+        &[0x10],
+        &sized(
+            1,
+            [&b"\0\x04MQTT\x04\0\0\0"[..], &sized(2, client)].concat(),
+        ),
+    ]);
     assert_eq!(line.take(4)[3], 0, "the return code for {client}");
 
     if let Some(filter) = filter {
-        line.send(&[&[0x82], &sized(1, [&[0, 1][..], &sized(2, filter), &[1]].concat())]);
+        line.send(&[
+            &[0x82],
+            &sized(1, [&[0, 1][..], &sized(2, filter), &[1]].concat()),
+        ]);
     }
 
     let mut found = Vec::new();
@@ -88,8 +102,12 @@ impl Amqp {
         let mut amqp = Amqp(Line::to(port));
         amqp.0.send(&[b"AMQP\0\0\x09\x01"]);
         amqp.frame();
-        let login =
-            [&[0; 4][..], &sized(1, "PLAIN"), &sized(4, "\0guest\0guest"), &sized(1, "en_US")];
+        let login = [
+            &[0; 4][..],
+            &sized(1, "PLAIN"),
+            &sized(4, "\0guest\0guest"),
+            &sized(1, "en_US"),
+        ];
         let tune = amqp.call(0, (10, 11), &login.concat(), 30);
         amqp.send_method(0, (10, 31), &[&tune[..6], &[0, 0]].concat());
         amqp.call(0, (10, 40), b"\x01/\0\0", 41);
@@ -99,7 +117,8 @@ impl Amqp {
     }
 
     fn send_frame(&mut self, kind: u8, channel: u8, payload: &[u8]) {
-        self.0.send(&[&[kind, 0, channel], &sized(4, payload), &[0xce]]);
+        self.0
+            .send(&[&[kind, 0, channel], &sized(4, payload), &[0xce]]);
     }
 
     fn send_method(&mut self, channel: u8, (class, method): (u8, u8), arguments: &[u8]) {
@@ -115,7 +134,12 @@ impl Amqp {
     fn call(&mut self, channel: u8, method: (u8, u8), arguments: &[u8], answer: u8) -> Vec<u8> {
         self.send_method(channel, method, arguments);
         let frame = self.frame();
-        assert_eq!(frame[..4], [0, method.0, 0, answer], "{}", frame.escape_ascii());
+        assert_eq!(
+            frame[..4],
+            [0, method.0, 0, answer],
+            "{}",
+            frame.escape_ascii()
+        );
         frame[4..].to_vec()
     }
 
@@ -129,10 +153,19 @@ impl Amqp {
         self.send_frame(
             2,
             1,
-            &[&[0, 60, 0, 0][..], &(body.len() as u64).to_be_bytes(), &[0, 0]].concat(),
+            &[
+                &[0, 60, 0, 0][..],
+                &(body.len() as u64).to_be_bytes(),
+                &[0, 0],
+            ]
+            .concat(),
         );
         self.send_frame(3, 1, body.as_bytes());
-        assert_eq!(self.frame()[..4], [0, 60, 0, 80], "the message is not confirmed");
+        assert_eq!(
+            self.frame()[..4],
+            [0, 60, 0, 80],
+            "the message is not confirmed"
+        );
     }
 
     /// Takes a message, and describes its routing key, its priority, its header `n` and its body.
@@ -160,7 +193,10 @@ impl Amqp {
                 })
             });
 
-        let n = table.and_then(|it| it.windows(7).find_map(|field| field.strip_prefix(b"\x01nI")));
+        let n = table.and_then(|it| {
+            it.windows(7)
+                .find_map(|field| field.strip_prefix(b"\x01nI"))
+        });
         Some(format!(
             "{key} priority {:?} n {:?}: {}",
             priority.map(number),
@@ -186,11 +222,15 @@ pub fn actor_state(port: u16, pattern: &str, subject: &str) -> String {
         let mut head = String::new();
         line.0.read_line(&mut head).expect("the node sends more");
         let words: Vec<_> = head.split_whitespace().collect();
-        let ["MSG" | "HMSG", to, .., len] = words[..] else { continue };
+        let ["MSG" | "HMSG", to, .., len] = words[..] else {
+            continue;
+        };
         let message = text(&line.take(len.parse::<usize>().unwrap() + 2));
 
         if to == subject {
-            let state = message.lines().find_map(|it| it.strip_prefix("Walser-State:"));
+            let state = message
+                .lines()
+                .find_map(|it| it.strip_prefix("Walser-State:"));
             let state = state.map_or("none", str::trim);
             line.send(&[format!("PUB {} {}\r\n{state}\r\n", words[3], state.len()).as_bytes()]);
         } else if message.starts_with("NATS/1.0 503") {
@@ -207,7 +247,9 @@ pub fn actor_state(port: u16, pattern: &str, subject: &str) -> String {
 /// Sends a request such as `GET /path`. Returns the status and the body.
 pub fn http(port: u16, request: &str, token: Option<&str>, body: &str) -> (u16, serde_json::Value) {
     let mut line = Line::to(port);
-    let login = token.map(|token| format!("authorization: Bearer {token}\r\n")).unwrap_or_default();
+    let login = token
+        .map(|token| format!("authorization: Bearer {token}\r\n"))
+        .unwrap_or_default();
     let head = format!(
         "{request} HTTP/1.0\r\nhost: localhost\r\n{login}content-type: application/json\r\n"
     );
@@ -215,5 +257,8 @@ pub fn http(port: u16, request: &str, token: Option<&str>, body: &str) -> (u16, 
     let mut answer = String::new();
     line.0.read_to_string(&mut answer).unwrap();
     let (head, body) = answer.split_once("\r\n\r\n").unwrap();
-    (head.split(' ').nth(1).unwrap().parse().unwrap(), serde_json::from_str(body).expect(&answer))
+    (
+        head.split(' ').nth(1).unwrap().parse().unwrap(),
+        serde_json::from_str(body).expect(&answer),
+    )
 }

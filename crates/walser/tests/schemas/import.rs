@@ -29,13 +29,38 @@ fn an_import_keeps_ids_and_can_be_repeated() {
     let import = format!("schema import --from {url}");
 
     taken.out_with(&words("schema register other"), r#""long""#);
-    fails(&taken, &import, "", 1, "order:1: the target has given id 1 to another schema");
-    assert_eq!(taken.out(&words("schema list --deleted")).lines().count(), 2);
-    fails(&target, &format!("{import} --skip order"), "", 1, "cart:1 refers to order:2");
+    fails(
+        &taken,
+        &import,
+        "",
+        1,
+        "order:1: the target has given id 1 to another schema",
+    );
+    assert_eq!(
+        taken.out(&words("schema list --deleted")).lines().count(),
+        2
+    );
+    fails(
+        &target,
+        &format!("{import} --skip order"),
+        "",
+        1,
+        "cart:1 refers to order:2",
+    );
 
-    fails(&target, &format!("{import} --skip ordre"), "", 2, "no such subject");
+    fails(
+        &target,
+        &format!("{import} --skip ordre"),
+        "",
+        2,
+        "no such subject",
+    );
 
-    assert!(target.out(&words(&format!("{import} --dry-run"))).contains("would copy cart:1"));
+    assert!(
+        target
+            .out(&words(&format!("{import} --dry-run")))
+            .contains("would copy cart:1")
+    );
     assert_eq!(target.out(&words("schema list")), "");
     assert_eq!(target.json(&words(&import))["copied"], 4);
     // This is what a kill leaves.
@@ -51,14 +76,30 @@ fn an_import_keeps_ids_and_can_be_repeated() {
         "mode gone",
     ] {
         let line = format!("schema {line}");
-        assert_eq!(target.json(&words(&line)), source.json(&words(&line)), "{line}");
+        assert_eq!(
+            target.json(&words(&line)),
+            source.json(&words(&line)),
+            "{line}"
+        );
     }
-    assert_eq!(target.json(&words("schema versions order --deleted"))[0]["state"], "deleted");
-    assert!(target.out_with(&words("schema register new"), r#""long""#).contains("id 5"));
+    assert_eq!(
+        target.json(&words("schema versions order --deleted"))[0]["state"],
+        "deleted"
+    );
+    assert!(
+        target
+            .out_with(&words("schema register new"), r#""long""#)
+            .contains("id 5")
+    );
 
-    taken.out(&words(&format!("{import} --skip order --skip cart --skip gone")));
+    taken.out(&words(&format!(
+        "{import} --skip order --skip cart --skip gone"
+    )));
     let registered = taken.out_with(&words("schema register new"), r#""int""#);
-    assert!(registered.contains("id 5"), "the id of a skipped schema was given out: {registered}");
+    assert!(
+        registered.contains("id 5"),
+        "the id of a skipped schema was given out: {registered}"
+    );
 }
 
 /// A registry that cuts its lists at 1,000 items, and has settings that Walser lacks.
@@ -69,7 +110,9 @@ fn other_registry() -> String {
     std::thread::spawn(move || {
         for mut stream in listener.incoming().flatten() {
             stream.set_nodelay(true).unwrap();
-            let lines = BufReader::new(stream.try_clone().unwrap()).lines().map_while(Result::ok);
+            let lines = BufReader::new(stream.try_clone().unwrap())
+                .lines()
+                .map_while(Result::ok);
             for line in lines.filter(|it| it.starts_with("GET ")) {
                 let target = line.split(' ').nth(1).unwrap();
                 let body = match Vec::from_iter(target.split('?').next().unwrap().split('/'))[1..] {
@@ -89,8 +132,10 @@ fn other_registry() -> String {
                 };
 
                 let body = body.to_string();
-                let answer =
-                    format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+                let answer = format!(
+                    "HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}",
+                    body.len()
+                );
                 stream.write_all(answer.as_bytes()).unwrap();
             }
         }
@@ -106,6 +151,9 @@ fn an_import_reads_all_versions_and_names_the_settings_that_it_leaves() {
     fails(&target, &import, "", 1, "a has the overrideRuleSet");
     let plan = target.json(&words(&format!("{import} --without-rules")));
     assert_eq!(plan["versions"], 1_001);
-    let notes = ["a loses its setting compatibilityGroup", "a loses its setting overrideRuleSet"];
+    let notes = [
+        "a loses its setting compatibilityGroup",
+        "a loses its setting overrideRuleSet",
+    ];
     assert_eq!(plan["notes"], json!(notes));
 }

@@ -19,7 +19,10 @@ fn check(broker: &Broker, line: &str, expected: &str) {
 #[track_caller]
 fn refused(broker: &Broker, line: &str, code: i32, part: &str) {
     let done = broker.run(&words(line));
-    assert!(done.code == code && done.err.contains(part), "{line}: {done:?}");
+    assert!(
+        done.code == code && done.err.contains(part),
+        "{line}: {done:?}"
+    );
 }
 
 /// Creates `t` with the values v0 to v29, one second apart, in three partitions in turn.
@@ -32,7 +35,10 @@ fn fill(broker: &Broker) {
         });
         format!("{record}\n")
     };
-    broker.out_with(&words("topic produce t --json"), &(0..30).map(line).collect::<String>());
+    broker.out_with(
+        &words("topic produce t --json"),
+        &(0..30).map(line).collect::<String>(),
+    );
 }
 
 fn filled() -> (Sandbox, Broker) {
@@ -48,7 +54,10 @@ struct Running(Child);
 impl Running {
     fn start(broker: &Broker, line: &str) -> (Running, impl Iterator<Item = String>) {
         let mut command = walser();
-        command.args(words(line)).args(["-b", &broker.address]).stdout(Stdio::piped());
+        command
+            .args(words(line))
+            .args(["-b", &broker.address])
+            .stdout(Stdio::piped());
         let mut running = Running(command.spawn().unwrap());
         let out = BufReader::new(running.0.stdout.take().unwrap());
         (running, out.lines().map(Result::unwrap))
@@ -67,10 +76,23 @@ fn last_finds_the_newest_matches_and_follows_without_a_gap() {
     let (_home, broker) = filled();
     check(&broker, "topic consume t --last 4", "v26\nv27\nv28\nv29\n");
     check(&broker, "topic consume t --last 2 -p 0", "v24\nv27\n");
-    check(&broker, "topic consume t --last 3 --grep ^k.$", "v7\nv8\nv9\n");
-    check(&broker, "topic consume t --last 99 --grep (?i)^N=1?0$", "v0\nv10\n");
+    check(
+        &broker,
+        "topic consume t --last 3 --grep ^k.$",
+        "v7\nv8\nv9\n",
+    );
+    check(
+        &broker,
+        "topic consume t --last 99 --grep (?i)^N=1?0$",
+        "v0\nv10\n",
+    );
     check(&broker, "topic consume t --last 1 --grep nowhere", "");
-    refused(&broker, "topic consume t --last 1 -g g", 2, "cannot be used with");
+    refused(
+        &broker,
+        "topic consume t --last 1 -g g",
+        2,
+        "cannot be used with",
+    );
     refused(&broker, "topic consume t --grep (", 2, "--grep");
 
     let (_running, mut lines) = Running::start(&broker, r"topic consume -f t -n 1 -f <%v>\n");
@@ -93,10 +115,19 @@ fn formats_print_every_field() {
         "1700000029000,2023-11-14T22:13:49.000Z,%",
     );
     broker.out_with(&words("topic produce t --json"), r#"{"value_hex": "ff00"}"#);
-    check(&broker, "topic consume -f %K,%S,%k{hex},%v{hex} t -n 1", "-1,2,,ff00");
+    check(
+        &broker,
+        "topic consume -f %K,%S,%k{hex},%v{hex} t -n 1",
+        "-1,2,,ff00",
+    );
     refused(&broker, "topic consume t -f %ä", 2, "has no '%ä'");
     refused(&broker, "topic consume -f %v", 2, "give a topic");
-    refused(&broker, "topic consume t -f %v -o json", 2, "cannot be used with");
+    refused(
+        &broker,
+        "topic consume t -f %v -o json",
+        2,
+        "cannot be used with",
+    );
 }
 
 #[test]
@@ -107,7 +138,11 @@ fn names_and_patterns_select_topics() {
     }
 
     for given in ["a.1 a.2", "a.1,a.2", "a.*", "a.? a.1", "-r a.[12]{1,2}"] {
-        check(&broker, &format!("topic consume {given} -n 9 -f %t,"), "a.1,a.2,");
+        check(
+            &broker,
+            &format!("topic consume {given} -n 9 -f %t,"),
+            "a.1,a.2,",
+        );
     }
 
     check(&broker, "topic consume a* -g g -f %v", "xxx");
@@ -126,33 +161,64 @@ fn copy_keeps_records_as_they_are() {
     let other_home = Sandbox::new("target");
     let other = other_home.start(&[]);
     let copy = format!("topic copy t t --target-server {}", other.address);
-    check(&broker, &format!("{copy} --dry-run"), "would copy 31 records from t to t\n");
+    check(
+        &broker,
+        &format!("{copy} --dry-run"),
+        "would copy 31 records from t to t\n",
+    );
     check(&other, "topic list", "");
     check(&broker, &copy, "copied 31 records from t to t\n");
     let all = "topic consume t -n 99 -o json";
     check(&other, all, &broker.out(&words(all)));
-    assert_eq!(other.json(&words("topic describe t"))[0]["settings"]["retention.ms"], "-1");
+    assert_eq!(
+        other.json(&words("topic describe t"))[0]["settings"]["retention.ms"],
+        "-1"
+    );
     refused(&other, &copy, 2, "the same topic");
 
     broker.out(&words("topic create one -p 1 -c retention.ms=-1"));
-    broker.out(&words("topic copy t one --from 2 --before @1700000012 --grep ^v(3|6|9|12)$"));
+    broker.out(&words(
+        "topic copy t one --from 2 --before @1700000012 --grep ^v(3|6|9|12)$",
+    ));
     check(&broker, "topic consume one", "v6\nv9\n");
     broker.out(&words("topic create tiny -c max.message.bytes=20"));
-    refused(&broker, "topic copy t tiny", 1, "incomplete after 0 records");
+    refused(
+        &broker,
+        "topic copy t tiny",
+        1,
+        "incomplete after 0 records",
+    );
 }
 
 #[test]
 fn a_prefix_deletes_only_with_consent() {
     let (_home, broker) = filled();
-    for line in ["topic create tmp-1", "topic create tmp-2", "group seek g t --to end"] {
+    for line in [
+        "topic create tmp-1",
+        "topic create tmp-2",
+        "group seek g t --to end",
+    ] {
         broker.out(&words(line));
     }
 
     refused(&broker, "topic delete --prefix tmp-", 2, "--yes");
     refused(&broker, "topic delete --prefix= --yes", 2, "--prefix");
-    refused(&broker, "topic delete --prefix __ --yes", 5, "no topic begins");
-    check(&broker, "topic delete --prefix tmp-1 --yes --dry-run", "would delete topic tmp-1\n");
-    check(&broker, "topic delete t --dry-run", "would delete topic t\n");
+    refused(
+        &broker,
+        "topic delete --prefix __ --yes",
+        5,
+        "no topic begins",
+    );
+    check(
+        &broker,
+        "topic delete --prefix tmp-1 --yes --dry-run",
+        "would delete topic tmp-1\n",
+    );
+    check(
+        &broker,
+        "topic delete t --dry-run",
+        "would delete topic t\n",
+    );
     check(
         &broker,
         "topic delete --prefix tmp- --yes",
@@ -178,9 +244,19 @@ fn config_set_changes_topics_groups_and_brokers() {
         assert_ne!(set(&format!("--unset {key}"))["from"], "50000");
     }
 
-    refused(&broker, "config set retention.ms=soon --topic t", 2, "retention.ms");
+    refused(
+        &broker,
+        "config set retention.ms=soon --topic t",
+        2,
+        "retention.ms",
+    );
     refused(&broker, "config set retention.ms=1 --topic gone", 5, "gone");
-    refused(&broker, "config set log.retention.ms=1 --broker 9", 5, "number 9");
+    refused(
+        &broker,
+        "config set log.retention.ms=1 --broker 9",
+        5,
+        "number 9",
+    );
 }
 
 #[test]
@@ -188,14 +264,24 @@ fn top_shows_rates_while_records_arrive() {
     let (_home, broker) = filled();
     broker.out(&words("group seek g t --to 4"));
     let idle = broker.json(&words("top -n 1 -i 1ms"));
-    assert_eq!((&idle["records_per_s"], &idle["groups"][0]["lag"]), (&json!(0), &json!(18)));
-    assert!(broker.out(&words("top -n 1 -i 1ms --prefix x")).starts_with("brokers 1, topics 0,"));
+    assert_eq!(
+        (&idle["records_per_s"], &idle["groups"][0]["lag"]),
+        (&json!(0), &json!(18))
+    );
+    assert!(
+        broker
+            .out(&words("top -n 1 -i 1ms --prefix x"))
+            .starts_with("brokers 1, topics 0,")
+    );
 
     let _load = Running::start(&broker, "bench produce --rate 200 --duration 1m");
     let (_top, lines) = Running::start(&broker, "top -i 50ms -n 1000 -o json");
     let mut busiest = lines.map(|line| line.parse::<Value>().unwrap()["topics"][0].take());
-    let moves =
-        |it: &Value| ["records_per_s", "bytes_per_s"].iter().all(|key| it[key].as_u64() > Some(0));
+    let moves = |it: &Value| {
+        ["records_per_s", "bytes_per_s"]
+            .iter()
+            .all(|key| it[key].as_u64() > Some(0))
+    };
     assert_eq!(busiest.find(moves).unwrap()["topic"], "walser-bench");
 }
 
@@ -216,11 +302,17 @@ fn three_nodes_report_lag_and_return_what_bench_wrote() {
     assert_eq!(broker.json(&words("group lag --topic t")), json!([ahead]));
     assert_eq!(broker.json(&words("group lag behind")), json!([behind]));
     refused(&broker, "group lag nobody", 5, "no group 'nobody'");
-    assert_eq!(broker.json(&words("top -n 1 -i 1ms"))["groups"][0]["lag"], 24);
+    assert_eq!(
+        broker.json(&words("top -n 1 -i 1ms"))["groups"][0]["lag"],
+        24
+    );
 
     for line in ["bench produce -n 2000 -s 1KB", "bench consume"] {
         let report = broker.json(&words(line));
-        assert_eq!((&report["records"], &report["bytes"]), (&json!(2000), &json!(2_000_000)));
+        assert_eq!(
+            (&report["records"], &report["bytes"]),
+            (&json!(2000), &json!(2_000_000))
+        );
         let ms = ["p50", "p99", "max"].map(|name| report["latency_ms"][name].as_f64().unwrap());
         assert!(ms[0] > 0.0 && ms.is_sorted(), "{report}");
     }
@@ -233,7 +325,12 @@ fn a_trim_deletes_what_was_agreed_and_lowers_the_lag() {
     let (_home, broker) = filled();
     broker.out(&words("group seek g t --to 0"));
     refused(&broker, "topic trim t --before 2", 2, "--yes");
-    refused(&broker, "topic trim t --before 1700000020 --yes", 2, "past the end");
+    refused(
+        &broker,
+        "topic trim t --before 1700000020 --yes",
+        2,
+        "past the end",
+    );
 
     let plan = "PARTITION  START  NEW START  RECORDS\n1          0      2          2\n";
     check(&broker, "topic trim t --before 2 -p 1 --dry-run", plan);
@@ -241,15 +338,28 @@ fn a_trim_deletes_what_was_agreed_and_lowers_the_lag() {
     broker.out(&words("topic trim t --before @2023-11-14T22:13:47Z --yes"));
     check(&broker, "topic consume t --last 9", "v27\nv28\nv29\n");
     assert_eq!(broker.json(&words("group lag"))[0]["lag"], 3);
-    assert_eq!(broker.json(&words("group describe g"))[0]["offsets"][0]["lag"], 1);
+    assert_eq!(
+        broker.json(&words("group describe g"))[0]["offsets"][0]["lag"],
+        1
+    );
 
     broker.out(&words("topic trim t --all --yes"));
     check(&broker, "topic consume t", "");
     broker.out(&words("topic create kept -c cleanup.policy=compact"));
     broker.out_with(&words("topic produce kept -k :"), "k:v\n");
     refused(&broker, "topic trim kept --all --yes", 2, "only compacted");
-    refused(&broker, "topic trim kept --all --dry-run", 2, "only compacted");
-    refused(&broker, "topic trim t --before 2999-01-01 --yes", 2, "in the future");
+    refused(
+        &broker,
+        "topic trim kept --all --dry-run",
+        2,
+        "only compacted",
+    );
+    refused(
+        &broker,
+        "topic trim t --before 2999-01-01 --yes",
+        2,
+        "in the future",
+    );
 }
 
 #[test]
@@ -270,7 +380,11 @@ fn json_keeps_its_numbers_and_grep_reads_its_escapes() {
     let value = r#"{"wei":25000000000000000001,"price":1.10,"who":"\u5f20\u4f1f"}"#;
     let line = format!(r#"{{"value": {value}, "headers": {{"a": "1"}}}}"#);
     broker.out_with(&words("topic produce j --json -H b=2=3 -H c:"), &line);
-    check(&broker, "topic consume j --grep 张伟 -f %v/%h", &format!("{value}/a=1,b=2=3,c="));
+    check(
+        &broker,
+        "topic consume j --grep 张伟 -f %v/%h",
+        &format!("{value}/a=1,b=2=3,c="),
+    );
 }
 
 #[test]
@@ -278,10 +392,17 @@ fn names_do_not_control_the_terminal() {
     let (_home, broker) = filled();
     let name = "g\u{1b}[2J\u{9b}\r\n\u{202e}";
     broker.out(&["group", "seek", name, "t", "--to", "0"]);
-    for line in ["group list", "group lag", "top -n 1 -i 100ms", &format!("group describe {name}")]
-    {
+    for line in [
+        "group list",
+        "group lag",
+        "top -n 1 -i 100ms",
+        &format!("group describe {name}"),
+    ] {
         let out = broker.out(&words(line));
-        assert!(out.contains(r"g\u001b[2J\u009b\u000d\n\u202e"), "{line:?}: {out:?}");
+        assert!(
+            out.contains(r"g\u001b[2J\u009b\u000d\n\u202e"),
+            "{line:?}: {out:?}"
+        );
     }
     assert_eq!(broker.json(&words("group list"))[0]["name"], name);
 }

@@ -21,16 +21,37 @@ impl Log {
         let home = Sandbox::new("follow");
         home.write("app.log.9", "rotated before the first start\n");
         home.write("app.log", text);
-        let mut log = Log { follower: None, broker: home.start(&[]), home };
-        log.broker.out(&["topic", "create", "t", "-p", "1", "-c", "max.message.bytes=2000"]);
+        let mut log = Log {
+            follower: None,
+            broker: home.start(&[]),
+            home,
+        };
+        log.broker.out(&[
+            "topic",
+            "create",
+            "t",
+            "-p",
+            "1",
+            "-c",
+            "max.message.bytes=2000",
+        ]);
         log.follow();
         log
     }
 
     fn follow(&mut self) {
         let mut command = walser();
-        command.args(["topic", "produce", "t", "-b", &self.broker.address, "--follow"]);
-        command.arg(self.home.path("app.log")).env("XDG_STATE_HOME", self.home.path("state"));
+        command.args([
+            "topic",
+            "produce",
+            "t",
+            "-b",
+            &self.broker.address,
+            "--follow",
+        ]);
+        command
+            .arg(self.home.path("app.log"))
+            .env("XDG_STATE_HOME", self.home.path("state"));
         self.follower = Some(command.stdin(Stdio::null()).spawn().unwrap());
     }
 
@@ -41,12 +62,17 @@ impl Log {
     }
 
     fn append(&self, name: &str, text: &str) {
-        let file = disk().open(&self.home.path(name), OpenMode::Create).unwrap();
-        file.write_all_at(&[IoSlice::new(text.as_bytes())], file.len().unwrap()).unwrap();
+        let file = disk()
+            .open(&self.home.path(name), OpenMode::Create)
+            .unwrap();
+        file.write_all_at(&[IoSlice::new(text.as_bytes())], file.len().unwrap())
+            .unwrap();
     }
 
     fn rename(&self, from: &str, to: &str) {
-        disk().rename(&self.home.path(from), &self.home.path(to)).unwrap();
+        disk()
+            .rename(&self.home.path(from), &self.home.path(to))
+            .unwrap();
         // The time at which a file was created is coarse.
         env::thread::pause(Duration::from_millis(20));
     }
@@ -55,18 +81,28 @@ impl Log {
         let disk = disk();
         let log = self.home.path("app.log");
         disk.copy(&log, &self.home.path(to)).unwrap();
-        disk.open(&log, OpenMode::Write).unwrap().set_len(0).unwrap();
+        disk.open(&log, OpenMode::Write)
+            .unwrap()
+            .set_len(0)
+            .unwrap();
     }
 
     fn compress(&self, name: &str) {
-        let status = Command::new("gzip").arg(self.home.path(name)).status().unwrap();
+        let status = Command::new("gzip")
+            .arg(self.home.path(name))
+            .status()
+            .unwrap();
         assert!(status.success());
         env::thread::pause(Duration::from_millis(20));
     }
 
     #[track_caller]
     fn has_sent(&self, expected: &str) {
-        let sent = || self.broker.out(&["topic", "consume", "t"]).replace('\n', " ");
+        let sent = || {
+            self.broker
+                .out(&["topic", "consume", "t"])
+                .replace('\n', " ")
+        };
         for _ in 0..600 {
             if sent().len() > expected.len() {
                 break;
@@ -164,7 +200,12 @@ fn files_that_are_deleted_during_an_outage_are_sent() {
             let target = Path::new(&open_files).join(&it.name).read_link();
             target.is_ok_and(|it| it.ends_with("app.log"))
         };
-        while !disk().read_dir(Path::new(&open_files)).unwrap_or_default().iter().any(is_log) {
+        while !disk()
+            .read_dir(Path::new(&open_files))
+            .unwrap_or_default()
+            .iter()
+            .any(is_log)
+        {
             env::thread::pause(Duration::from_millis(20));
         }
         log.rename("app.log", "app.log.1");
@@ -193,7 +234,11 @@ fn a_line_between_copy_and_truncation_repeats_nothing() {
     disk().copy(&path, &log.home.path("app.log.1")).unwrap();
     log.append("app.log", "b\n");
     log.has_sent("a b");
-    disk().open(&path, OpenMode::Write).unwrap().set_len(0).unwrap();
+    disk()
+        .open(&path, OpenMode::Write)
+        .unwrap()
+        .set_len(0)
+        .unwrap();
     log.append("app.log", "c\n");
     log.has_sent("a b c");
 }

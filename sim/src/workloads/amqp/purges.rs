@@ -52,7 +52,9 @@ async fn delete_if_empty(stream: ClientStream) -> Result<()> {
     let mut channel = Channel::connect(stream).await?;
     loop {
         sleep(random::millis(0..=3_000)).await;
-        channel.call(DELETE, &[RESERVED, &queue_name(), IF_EMPTY]).await?;
+        channel
+            .call(DELETE, &[RESERVED, &queue_name(), IF_EMPTY])
+            .await?;
     }
 }
 
@@ -73,7 +75,10 @@ async fn purge_then_publish(clients: &'static Clients, message_id: u64) -> Resul
     let mut has_abandoned_purge = false;
     for _ in 0..=random::below(30) {
         let epoch = epochs::newest_epoch(node);
-        if !matches!(timeout(REQUEST_TIMEOUT, purge_queue(&mut channel)).await, Some(Ok(()))) {
+        if !matches!(
+            timeout(REQUEST_TIMEOUT, purge_queue(&mut channel)).await,
+            Some(Ok(()))
+        ) {
             has_abandoned_purge = true;
             drop(channel);
             wait_until_fenced(node, epoch).await?;
@@ -92,13 +97,24 @@ async fn purge_then_publish(clients: &'static Clients, message_id: u64) -> Resul
         random_pause().await;
     };
     channel.call(SELECT_CONFIRMS, &[&[0]]).await?;
-    channel.publish_with_flags(&queue, message_id, MANDATORY).await?;
+    channel
+        .publish_with_flags(&queue, message_id, MANDATORY)
+        .await?;
     channel.expect(ACK).await?;
 
     // An abandoned purge needs time to arrive.
-    sleep(random::millis(if has_abandoned_purge { 4_000..=8_000 } else { 0..=200 })).await;
+    sleep(random::millis(if has_abandoned_purge {
+        4_000..=8_000
+    } else {
+        0..=200
+    }))
+    .await;
     let has_message = drain_until_message(&mut channel, &queue, message_id).await?;
-    assert!(has_message, "{} has lost the confirmed message {message_id}", queue.escape_ascii());
+    assert!(
+        has_message,
+        "{} has lost the confirmed message {message_id}",
+        queue.escape_ascii()
+    );
     history::increment("purges");
     Ok(())
 }
@@ -107,7 +123,9 @@ async fn purge_then_publish(clients: &'static Clients, message_id: u64) -> Resul
 async fn connect_and_declare(clients: &'static Clients) -> Result<(usize, Channel)> {
     let (node, stream) = clients.connect_to_any(Protocol::AMQP).await?;
     let mut channel = Channel::connect(stream).await?;
-    channel.call(DECLARE, &[RESERVED, &queue_name(), DURABLE, EMPTY_TABLE]).await?;
+    channel
+        .call(DECLARE, &[RESERVED, &queue_name(), DURABLE, EMPTY_TABLE])
+        .await?;
     Ok((node, channel))
 }
 
@@ -117,7 +135,9 @@ async fn purge_queue(channel: &mut Channel) -> Result<()> {
     if random::one_in(8) {
         channel.call(DELETE, &[RESERVED, &queue, &[0]]).await?;
     }
-    channel.call(DECLARE, &[RESERVED, &queue, DURABLE, EMPTY_TABLE]).await?;
+    channel
+        .call(DECLARE, &[RESERVED, &queue, DURABLE, EMPTY_TABLE])
+        .await?;
     channel.call(PURGE, &[RESERVED, &queue, &[0]]).await
 }
 
@@ -140,14 +160,21 @@ async fn drain_until_message(channel: &mut Channel, queue: &[u8], message_id: u6
     loop {
         channel.send(GET, &[RESERVED, queue, &[0]]).await?;
         let response = channel.read_frame().await?;
-        let is_gone =
-            response.strip_prefix(&CLOSE_CHANNEL).is_some_and(|rest| rest.starts_with(&NOT_FOUND));
+        let is_gone = response
+            .strip_prefix(&CLOSE_CHANNEL)
+            .is_some_and(|rest| rest.starts_with(&NOT_FOUND));
         if is_gone || response.starts_with(&GET_EMPTY) {
             return Ok(false);
         }
 
-        ensure!(response.starts_with(&GET_OK), "it says {}", response.escape_ascii());
-        let tag = response.get(GET_OK.len()..GET_OK.len() + 8).context("a tag")?;
+        ensure!(
+            response.starts_with(&GET_OK),
+            "it says {}",
+            response.escape_ascii()
+        );
+        let tag = response
+            .get(GET_OK.len()..GET_OK.len() + 8)
+            .context("a tag")?;
         let _header = channel.read_frame().await?;
         let body = channel.read_frame().await?;
         channel.send(ACK, &[tag, &[0]]).await?;

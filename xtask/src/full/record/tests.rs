@@ -23,7 +23,10 @@ fn a_page_is_read_back_also_with_other_line_ends() {
 
 #[test]
 fn only_a_clean_pass_has_a_commit() {
-    let on = |commit: &str, passed| Run { commit: commit.to_owned(), ..run(passed) };
+    let on = |commit: &str, passed| Run {
+        commit: commit.to_owned(),
+        ..run(passed)
+    };
     let runs = Runs::from([
         ("clean".to_owned(), on("aaaa", true)),
         ("changed".to_owned(), on("aaaa+", true)),
@@ -39,8 +42,14 @@ fn only_a_clean_pass_has_a_commit() {
 
 #[test]
 fn a_wrong_row_is_named() {
-    for row in ["<<<<<<< HEAD", "| a | fine | 1 | 2 | 3 |", "| a | passed | 1 | 2 | long |"] {
-        let error = parse(&format!("{PAGE_HEADER}{row}\n")).unwrap_err().to_string();
+    for row in [
+        "<<<<<<< HEAD",
+        "| a | fine | 1 | 2 | 3 |",
+        "| a | passed | 1 | 2 | long |",
+    ] {
+        let error = parse(&format!("{PAGE_HEADER}{row}\n"))
+            .unwrap_err()
+            .to_string();
         assert!(error.contains(row), "{error}");
     }
 }

@@ -12,7 +12,15 @@ fn runs() -> Runs {
         ("old", true, "before", "2025-12-01"),
     ];
     Runs::from(rows.map(|(name, passed, commit, ended)| {
-        (name.into(), Run { passed, commit: commit.into(), ended_at: ended.into(), seconds: 5 })
+        (
+            name.into(),
+            Run {
+                passed,
+                commit: commit.into(),
+                ended_at: ended.into(),
+                seconds: 5,
+            },
+        )
     }))
 }
 

@@ -33,8 +33,13 @@ const ACCEPT: i8 = 1;
 /// Writes the backlog.
 pub(super) fn write_backlog(broker: &BrokerProcess) -> Result<()> {
     let time = Timestamp(jiff::Timestamp::now().as_millisecond());
-    let frame =
-        Frame::produce_to(TOPIC, 0..PARTITIONS.try_into()?, BATCH_RECORDS.try_into()?, 100, time)?;
+    let frame = Frame::produce_to(
+        TOPIC,
+        0..PARTITIONS.try_into()?,
+        BATCH_RECORDS.try_into()?,
+        100,
+        time,
+    )?;
     let mut client = Client::connect(broker.address)?;
     (0..BATCHES).try_for_each(|_| client.send(&frame).map(drop))
 }
@@ -49,13 +54,22 @@ pub(super) fn run(broker: &BrokerProcess, group: &str, members: u32) -> Result<M
     let connect = |index| {
         let client = connect_to_coordinator(broker, GROUP_KEY_TYPE, group)?;
         let id = member_id(index);
-        Ok(Member { client, group: group.into(), id, epoch: 0, assigned: Vec::new() })
+        Ok(Member {
+            client,
+            group: group.into(),
+            id,
+            epoch: 0,
+            assigned: Vec::new(),
+        })
     };
     let mut members = (0..members).map(connect).collect::<Result<Vec<_>>>()?;
     let started_at = now();
 
     while !is_stable(&members) {
-        ensure!(started_at.elapsed() < TIMEOUT, "the group is not stable after {TIMEOUT:?}");
+        ensure!(
+            started_at.elapsed() < TIMEOUT,
+            "the group is not stable after {TIMEOUT:?}"
+        );
         run_in_parallel(&mut members, Member::heartbeat)?;
         sleep(Duration::from_millis(100));
     }
@@ -71,7 +85,11 @@ pub(super) fn run(broker: &BrokerProcess, group: &str, members: u32) -> Result<M
     let accepted = accepted.into_inner();
 
     // A share group may deliver a record again. Kafka's count is a little too high now and then.
-    let duplicates_max = if broker.program == Program::Kafka { written / 1000 } else { 0 };
+    let duplicates_max = if broker.program == Program::Kafka {
+        written / 1000
+    } else {
+        0
+    };
     ensure!(
         (written..=written + duplicates_max).contains(&accepted),
         "{accepted} records were accepted, and {written} written"
@@ -104,7 +122,9 @@ impl Member {
         };
 
         let response = retry_transient("heartbeat", || {
-            self.client.call(VERSION, &request).map(|response| (response.error_code, response))
+            self.client
+                .call(VERSION, &request)
+                .map(|response| (response.error_code, response))
         })?;
         self.epoch = response.member_epoch;
         if let Some(assignment) = response.assignment {
@@ -115,8 +135,10 @@ impl Member {
 
     /// Fetches from the share group until all members together have accepted `written` records. Each request acknowledges the records of the response before it.
     fn drain(&mut self, accepted: &AtomicU32, written: u32) -> Result<()> {
-        let partition =
-            |index: &i32| FetchPartition { partition_index: *index, ..Default::default() };
+        let partition = |index: &i32| FetchPartition {
+            partition_index: *index,
+            ..Default::default()
+        };
         let topic = |topic: &TopicPartitions| FetchTopic {
             topic_id: topic.topic_id,
             partitions: topic.partitions.iter().map(partition).collect(),
@@ -163,7 +185,10 @@ impl Member {
                         });
                     }
                 }
-                request.topics.push(FetchTopic { topic_id: topic.topic_id, partitions });
+                request.topics.push(FetchTopic {
+                    topic_id: topic.topic_id,
+                    partitions,
+                });
             }
         }
         Ok(())

@@ -24,24 +24,42 @@ const LEAVE_EPOCH: i32 = -1;
 /// Measures how long a KIP-848 consumer group takes to become stable after all `members` join, and again after one leaves. The topic has one partition for each member.
 pub(super) fn run(broker: &BrokerProcess, group: &str, members: u32) -> Result<Metrics> {
     let connect = |first: u32| {
-        let new_member = |index| Member { id: member_id(index), epoch: 0, owned: Vec::new() };
-        let members = (first..members).step_by(CONNECTIONS).map(new_member).collect();
-        Ok((connect_to_coordinator(broker, GROUP_KEY_TYPE, group)?, members))
+        let new_member = |index| Member {
+            id: member_id(index),
+            epoch: 0,
+            owned: Vec::new(),
+        };
+        let members = (first..members)
+            .step_by(CONNECTIONS)
+            .map(new_member)
+            .collect();
+        Ok((
+            connect_to_coordinator(broker, GROUP_KEY_TYPE, group)?,
+            members,
+        ))
     };
-    let mut connections: Vec<(Client, Vec<Member>)> =
-        (0..).take(CONNECTIONS).map(connect).collect::<Result<_>>()?;
+    let mut connections: Vec<(Client, Vec<Member>)> = (0..)
+        .take(CONNECTIONS)
+        .map(connect)
+        .collect::<Result<_>>()?;
     let partitions = usize::try_from(members)?;
-    let ((), join) =
-        TimeSpent::measure(broker, || heartbeat_until_stable(&mut connections, group, partitions))?;
+    let ((), join) = TimeSpent::measure(broker, || {
+        heartbeat_until_stable(&mut connections, group, partitions)
+    })?;
     let ((), leave) = TimeSpent::measure(broker, || {
         let (client, members) = connections.first_mut().context("there is no connection")?;
-        members.pop().context("there is no member")?.leave(client, group)?;
+        members
+            .pop()
+            .context("there is no member")?
+            .leave(client, group)?;
         heartbeat_until_stable(&mut connections, group, partitions)
     })?;
 
     // Sessions that expire would disturb the next run.
     run_in_parallel(&mut connections, |(client, members)| {
-        members.drain(..).try_for_each(|member| member.leave(client, group))
+        members
+            .drain(..)
+            .try_for_each(|member| member.leave(client, group))
     })?;
     Ok(Metrics::from([
         ("join_seconds".to_owned(), join.seconds),
@@ -59,7 +77,9 @@ fn heartbeat_until_stable(
     let started_at = now();
     loop {
         run_in_parallel(connections, |(client, members)| {
-            members.iter_mut().try_for_each(|member| member.heartbeat(client, group))
+            members
+                .iter_mut()
+                .try_for_each(|member| member.heartbeat(client, group))
         })?;
         let members = || connections.iter().flat_map(|(_, members)| members);
         let epochs: BTreeSet<i32> = members().map(|member| member.epoch).collect();
@@ -73,7 +93,10 @@ fn heartbeat_until_stable(
         if epochs.len() == 1 && owned.len() == partitions && all_assigned {
             return Ok(());
         }
-        ensure!(started_at.elapsed() < TIMEOUT, "the group is not stable after {TIMEOUT:?}");
+        ensure!(
+            started_at.elapsed() < TIMEOUT,
+            "the group is not stable after {TIMEOUT:?}"
+        );
     }
 }
 
@@ -85,7 +108,10 @@ struct Member {
 
 impl Member {
     fn partitions(&self) -> impl Iterator<Item = i32> {
-        self.owned.iter().flat_map(|topic| &topic.partitions).copied()
+        self.owned
+            .iter()
+            .flat_map(|topic| &topic.partitions)
+            .copied()
     }
 
     /// Sends a ConsumerGroupHeartbeat with the owned partitions, and takes the epoch and any new assignment from its response. Epoch 0 joins the group.
@@ -102,7 +128,9 @@ impl Member {
         };
 
         let response = retry_transient("heartbeat", || {
-            client.call(HEARTBEAT, &request).map(|response| (response.error_code, response))
+            client
+                .call(HEARTBEAT, &request)
+                .map(|response| (response.error_code, response))
         })?;
         self.epoch = response.member_epoch;
         if let Some(assignment) = response.assignment {
@@ -112,6 +140,10 @@ impl Member {
     }
 
     fn leave(self, client: &mut Client, group: &str) -> Result<()> {
-        Member { epoch: LEAVE_EPOCH, ..self }.heartbeat(client, group)
+        Member {
+            epoch: LEAVE_EPOCH,
+            ..self
+        }
+        .heartbeat(client, group)
     }
 }

@@ -66,9 +66,17 @@ impl Producer {
         };
         let (id, epoch) = retry_transient("init producer id", || {
             let response = client.call(INIT_PRODUCER_ID, &request)?;
-            Ok((response.error_code, (response.producer_id, response.producer_epoch)))
+            Ok((
+                response.error_code,
+                (response.producer_id, response.producer_epoch),
+            ))
         })?;
-        Ok(Producer { client, transactional_id: name.into(), id, epoch })
+        Ok(Producer {
+            client,
+            transactional_id: name.into(),
+            id,
+            epoch,
+        })
     }
 
     /// Writes one transactional record to each partition. In transaction version 2, that also adds the partitions to the transaction.
@@ -79,7 +87,10 @@ impl Producer {
             .transactional();
         let time = Timestamp(jiff::Timestamp::now().as_millisecond());
         let batch = batch.push(time, None, Some(&[b'a'; 1000]), &[]).build()?;
-        let part = |index| PartitionProduceData { index, records: Some(batch.clone()) };
+        let part = |index| PartitionProduceData {
+            index,
+            records: Some(batch.clone()),
+        };
         let request = ProduceRequest {
             transactional_id: Some(self.transactional_id.clone()),
             acks: -1,
@@ -93,8 +104,17 @@ impl Producer {
 
         retry_transient("produce", || {
             let response = self.client.call(PRODUCE, &request)?;
-            let parts = response.responses.iter().flat_map(|topic| &topic.partition_responses);
-            Ok((parts.map(|part| part.error_code).find(|code| *code != 0).unwrap_or(0), ()))
+            let parts = response
+                .responses
+                .iter()
+                .flat_map(|topic| &topic.partition_responses);
+            Ok((
+                parts
+                    .map(|part| part.error_code)
+                    .find(|code| *code != 0)
+                    .unwrap_or(0),
+                (),
+            ))
         })
     }
 
@@ -108,7 +128,10 @@ impl Producer {
         };
         (self.id, self.epoch) = retry_transient("commit", || {
             let response = self.client.call(END_TXN, &request)?;
-            Ok((response.error_code, (response.producer_id, response.producer_epoch)))
+            Ok((
+                response.error_code,
+                (response.producer_id, response.producer_epoch),
+            ))
         })?;
         Ok(())
     }

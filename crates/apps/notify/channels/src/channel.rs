@@ -34,7 +34,9 @@ impl ChannelKind {
     }
 }
 
-const COMMON_KEYS: &[&str] = &["kind", "apps", "url", "ca_file", "parallel", "timeout", "retries"];
+const COMMON_KEYS: &[&str] = &[
+    "kind", "apps", "url", "ca_file", "parallel", "timeout", "retries",
+];
 
 /// A channel through which notices reach users, as one table of the channel file describes it.
 pub struct Channel {
@@ -76,7 +78,9 @@ impl Channel {
         let timeout = parse_duration(table.string("timeout")?.unwrap_or(defaults.timeout))
             .filter(|timeout| TIMEOUT.contains(timeout))
             .ok_or_else(|| format!("timeout must be a time such as \"15s\" (ms, s, m or h), above 0 and up to {:?}", TIMEOUT.end()))?;
-        let retries = table.string_list("retries")?.unwrap_or_else(|| defaults.retries.to_vec());
+        let retries = table
+            .string_list("retries")?
+            .unwrap_or_else(|| defaults.retries.to_vec());
         let retries = retries
             .into_iter()
             .map(|pause| parse_duration(pause).filter(|pause| PAUSE.contains(pause)))
@@ -87,7 +91,9 @@ impl Channel {
                 format!("retries must list up to {RETRIES_MAX} times such as \"5m\" (ms, s, m or h), each up to {hours}h")
             })?;
 
-        let parallel = table.integer("parallel", &PARALLEL)?.unwrap_or(defaults.parallel);
+        let parallel = table
+            .integer("parallel", &PARALLEL)?
+            .unwrap_or(defaults.parallel);
         let sender = match kind {
             ChannelKind::Webhook => Sender::Webhook(Webhook::from_table(table, parallel)?),
             ChannelKind::Mail => Sender::Mail(Mail::from_table(table)?),
@@ -108,7 +114,9 @@ impl Channel {
     /// Whether an application may use this channel.
     #[must_use]
     pub fn allows_app(&self, app: &str) -> bool {
-        self.apps.iter().any(|allowed| allowed == "*" || allowed == app)
+        self.apps
+            .iter()
+            .any(|allowed| allowed == "*" || allowed == app)
     }
 
     /// Tries once to deliver a notification by webhook, mail or WeChat. Ends within [`Channel::timeout`].
@@ -134,12 +142,17 @@ impl fmt::Debug for Channel {
     /// Leaves out the sender, because even a URL can hold a secret.
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut debug = formatter.debug_struct("Channel");
-        debug.field("name", &self.name).field("kind", &self.kind).finish_non_exhaustive()
+        debug
+            .field("name", &self.name)
+            .field("kind", &self.kind)
+            .finish_non_exhaustive()
     }
 }
 
 /// Whether a channel or an application can have this name.
 pub(crate) fn is_valid_name(name: &str) -> bool {
     (1..=NAME_BYTES_MAX).contains(&name.len())
-        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
+        && name
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
 }

@@ -39,7 +39,9 @@ impl Channels {
             format!("line {line} is not TOML: {}", error.message())
         })?;
         if document.get_ref().len() > CHANNELS_MAX {
-            return Err(format!("the file has more than {CHANNELS_MAX} channels; remove some"));
+            return Err(format!(
+                "the file has more than {CHANNELS_MAX} channels; remove some"
+            ));
         }
 
         // The TLS between nodes is not for the servers of channels.
@@ -67,7 +69,14 @@ impl Channels {
                 {
                     Err("a name with a dot needs quotes, as in [\"school.hook\"]".to_owned())
                 }
-                _ => Channel::from_table(name, &ChannelTable { env: &env, directory, values }),
+                _ => Channel::from_table(
+                    name,
+                    &ChannelTable {
+                        env: &env,
+                        directory,
+                        values,
+                    },
+                ),
             };
             let channel = channel.map_err(|error| format!("channel '{name}': {error}"))?;
             by_name.insert(name.to_owned(), Arc::new(channel));

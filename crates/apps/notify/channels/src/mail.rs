@@ -35,7 +35,10 @@ impl Mail {
     };
 
     pub(crate) fn from_table(table: &ChannelTable<'_>) -> Result<Mail, String> {
-        Ok(Mail { relay: Relay::from_table(table)?, settings: MailSettings::from_table(table)? })
+        Ok(Mail {
+            relay: Relay::from_table(table)?,
+            settings: MailSettings::from_table(table)?,
+        })
     }
 
     /// Tries once to submit a notice to the relay. `Err` is an attempt that ended before the relay accepted the mail.
@@ -51,7 +54,11 @@ impl Mail {
             .compose(notice)
             .map_err(|reason| AttemptOutcome::new(Verdict::Failed, reason))?;
         let from = &self.settings.from.email;
-        let mut smtp = self.relay.connect(from.domain()).await.map_err(AttemptOutcome::retry)?;
+        let mut smtp = self
+            .relay
+            .connect(from.domain())
+            .await
+            .map_err(AttemptOutcome::retry)?;
         let secrets = [self.relay.password(), &notice.unsubscribe_token];
         // `expected` is the first digit of the SMTP reply code.
         let expect_reply = |step, reply, expected, if_permanent| {
@@ -68,7 +75,10 @@ impl Mail {
             )?;
             expect_reply("data", smtp.command(Data).await, 3, Verdict::Failed)?;
             let code = expect_reply("data", smtp.message(&text).await, 2, Verdict::Failed)?;
-            Ok(AttemptOutcome::new(Verdict::Delivered, format!("SMTP {code}")))
+            Ok(AttemptOutcome::new(
+                Verdict::Delivered,
+                format!("SMTP {code}"),
+            ))
         };
 
         let submitted = submitted.await;
@@ -91,13 +101,22 @@ fn check_reply(
 ) -> Result<u16, AttemptOutcome> {
     match reply.map(|response| u16::from(response.code())) {
         Ok(code) if code / 100 == expected => Ok(code),
-        Ok(code) => Err(AttemptOutcome::retry(format!("{step}: SMTP {code} is out of turn"))),
+        Ok(code) => Err(AttemptOutcome::retry(format!(
+            "{step}: SMTP {code} is out of turn"
+        ))),
         Err(error) => {
             let is_final = error.is_permanent()
                 && error.status().map(u16::from) != Some(LOGIN_REQUIRED)
                 && !(step == "recipient" && is_about_sender(&root_cause(&error)));
-            let verdict = if is_final { if_permanent } else { Verdict::RETRY };
-            Err(AttemptOutcome::new(verdict, describe_error(step, &error, secrets)))
+            let verdict = if is_final {
+                if_permanent
+            } else {
+                Verdict::RETRY
+            };
+            Err(AttemptOutcome::new(
+                verdict,
+                describe_error(step, &error, secrets),
+            ))
         }
     }
 }
@@ -106,10 +125,16 @@ fn check_reply(
 fn is_about_sender(text: &str) -> bool {
     let text = text.trim_start().to_ascii_lowercase();
     // RFC 3463 has these codes for the relay's policy and for the sender's address.
-    ["5.7.", "5.1.7", "5.1.8"].iter().any(|prefix| text.starts_with(prefix))
-        || ["sender address rejected", "helo command rejected", "client host"]
-            .iter()
-            .any(|phrase| text.contains(phrase))
+    ["5.7.", "5.1.7", "5.1.8"]
+        .iter()
+        .any(|prefix| text.starts_with(prefix))
+        || [
+            "sender address rejected",
+            "helo command rejected",
+            "client host",
+        ]
+        .iter()
+        .any(|phrase| text.contains(phrase))
 }
 
 #[cfg(test)]

@@ -29,7 +29,10 @@ pub(crate) trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
 pub(crate) fn test_env() -> Env {
-    Env { disk: Arc::new(env::sim::SimDisk::new()), ..Env::system() }
+    Env {
+        disk: Arc::new(env::sim::SimDisk::new()),
+        ..Env::system()
+    }
 }
 
 pub(crate) fn load(env: &Env, text: &str) -> Result<Channels, String> {
@@ -39,7 +42,11 @@ pub(crate) fn load(env: &Env, text: &str) -> Result<Channels, String> {
 }
 
 pub(crate) fn channel(env: &Env, keys: &str) -> Arc<Channel> {
-    load(env, &format!("[c]\napps = ['*']\n{keys}")).unwrap().get("c").unwrap().clone()
+    load(env, &format!("[c]\napps = ['*']\n{keys}"))
+        .unwrap()
+        .get("c")
+        .unwrap()
+        .clone()
 }
 
 /// A sample notice for tests.
@@ -65,17 +72,29 @@ pub(crate) fn notice() -> Notice {
 /// The server's side of TLS for 127.0.0.1. Its new authority goes into `/ca.pem`.
 pub(crate) fn tls_acceptor(env: &Env) -> TlsAcceptor {
     let authority = CertificateAuthority::create(env).unwrap();
-    env.disk.replace(Path::new("/ca.pem"), authority.certificate_pem().as_bytes()).unwrap();
-    let pem = authority.issue_for_node(env, &["127.0.0.1".to_owned()]).unwrap();
-    let chain = CertificateDer::pem_slice_iter(pem.expose()).map(Result::unwrap).collect();
+    env.disk
+        .replace(Path::new("/ca.pem"), authority.certificate_pem().as_bytes())
+        .unwrap();
+    let pem = authority
+        .issue_for_node(env, &["127.0.0.1".to_owned()])
+        .unwrap();
+    let chain = CertificateDer::pem_slice_iter(pem.expose())
+        .map(Result::unwrap)
+        .collect();
     let key = PrivateKeyDer::from_pem_slice(pem.expose()).unwrap();
     #[expect(deprecated, reason = "ring is the only provider in the build")]
-    let config = rustls::ServerConfig::builder().with_no_client_auth().with_single_cert(chain, key);
+    let config = rustls::ServerConfig::builder()
+        .with_no_client_auth()
+        .with_single_cert(chain, key);
     Arc::new(config.unwrap()).into()
 }
 
 pub(crate) async fn listen() -> (Listener, String) {
-    let listener = Env::system().net.listen(([127, 0, 0, 1], 0).into()).await.unwrap();
+    let listener = Env::system()
+        .net
+        .listen(([127, 0, 0, 1], 0).into())
+        .await
+        .unwrap();
     let address = listener.local_address().unwrap().to_string();
     (listener, address)
 }
@@ -94,13 +113,19 @@ impl Request {
     }
 
     pub(crate) fn header(&self, name: &str) -> &str {
-        self.head.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": ")).unwrap()
+        self.head
+            .lines()
+            .find_map(|line| line.strip_prefix(name)?.strip_prefix(": "))
+            .unwrap()
     }
 }
 
 /// An HTTP response. `status` may have header lines after it.
 pub(crate) fn http_response(status: &str, body: &str) -> String {
-    format!("HTTP/1.1 {status}\r\ncontent-length: {}\r\n\r\n{body}", body.len())
+    format!(
+        "HTTP/1.1 {status}\r\ncontent-length: {}\r\n\r\n{body}",
+        body.len()
+    )
 }
 
 /// Starts an HTTP server for tests that sends the responses in `script` in order. Returns its address and the requests that it receives. It stops listening once it has read the last request.
@@ -129,14 +154,25 @@ pub(crate) async fn start_http_server(
                     None => Box::new(stream),
                 });
                 loop {
-                    let mut request =
-                        Request { connection, head: String::new(), body: String::new() };
+                    let mut request = Request {
+                        connection,
+                        head: String::new(),
+                        body: String::new(),
+                    };
                     while !request.head.ends_with("\r\n\r\n") {
-                        stream.read_line(&mut request.head).await.ok().filter(|read| *read > 0)?;
+                        stream
+                            .read_line(&mut request.head)
+                            .await
+                            .ok()
+                            .filter(|read| *read > 0)?;
                     }
 
                     let len = request.header("content-length").parse().unwrap();
-                    (&mut stream).take(len).read_to_string(&mut request.body).await.ok()?;
+                    (&mut stream)
+                        .take(len)
+                        .read_to_string(&mut request.body)
+                        .await
+                        .ok()?;
                     received.lock().push(request);
                     let count = received.lock().len();
                     if count == script.len() {

@@ -38,7 +38,10 @@ pub struct Notice {
 impl std::fmt::Debug for Notice {
     /// Leaves out the token and the personal data.
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.debug_struct("Notice").field("id", &self.id).finish_non_exhaustive()
+        formatter
+            .debug_struct("Notice")
+            .field("id", &self.id)
+            .finish_non_exhaustive()
     }
 }
 

@@ -52,9 +52,12 @@ impl AttemptOutcome {
 /// A server's words on one line, without URLs and without the `secrets` that it may echo.
 pub(crate) fn redact(text: &str, secrets: &[&str]) -> String {
     let secrets = secrets.iter().filter(|secret| !secret.is_empty());
-    let text = secrets.fold(text.to_owned(), |text, secret| text.replace(secret, "[hidden]"));
-    let words =
-        text.split_whitespace().map(|word| if word.contains("://") { "[URL]" } else { word });
+    let text = secrets.fold(text.to_owned(), |text, secret| {
+        text.replace(secret, "[hidden]")
+    });
+    let words = text
+        .split_whitespace()
+        .map(|word| if word.contains("://") { "[URL]" } else { word });
     words.collect::<Vec<_>>().join(" ")
 }
 

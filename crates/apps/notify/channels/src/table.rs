@@ -27,10 +27,16 @@ impl<'a> ChannelTable<'a> {
     }
 
     pub(crate) fn reject_unknown_keys(&self, keys: &[&str]) -> Result<(), String> {
-        match self.values.keys().map(|key| &**key.get_ref()).find(|key| !keys.contains(key)) {
-            Some(key) => {
-                Err(format!("{key} is not a key of this kind; its keys are {}", keys.join(", ")))
-            }
+        match self
+            .values
+            .keys()
+            .map(|key| &**key.get_ref())
+            .find(|key| !keys.contains(key))
+        {
+            Some(key) => Err(format!(
+                "{key} is not a key of this kind; its keys are {}",
+                keys.join(", ")
+            )),
             None => Ok(()),
         }
     }
@@ -45,7 +51,8 @@ impl<'a> ChannelTable<'a> {
 
     /// The text of a key that must be set. `meaning` tells the operator what to write if it is missing.
     pub(crate) fn required_string(&self, key: &str, meaning: &str) -> Result<&'a str, String> {
-        self.string(key)?.ok_or_else(|| format!("{key} is missing; set it to {meaning}"))
+        self.string(key)?
+            .ok_or_else(|| format!("{key} is missing; set it to {meaning}"))
     }
 
     /// Reads an optional setting, which has to be one of `choices`.
@@ -81,9 +88,15 @@ impl<'a> ChannelTable<'a> {
             let number = value
                 .as_integer()
                 .and_then(|integer| usize::from_str_radix(integer.as_str(), integer.radix()).ok());
-            number.filter(|number| range.contains(number)).ok_or_else(|| {
-                format!("{key} must be a number from {} to {}", range.start(), range.end())
-            })
+            number
+                .filter(|number| range.contains(number))
+                .ok_or_else(|| {
+                    format!(
+                        "{key} must be a number from {} to {}",
+                        range.start(),
+                        range.end()
+                    )
+                })
         };
         self.get(key).map(number).transpose()
     }
@@ -91,10 +104,14 @@ impl<'a> ChannelTable<'a> {
     /// Reads a required URL setting with a host, one of two `schemes` and no credentials. `meaning` tells the operator what to write if it is missing.
     pub(crate) fn url(&self, key: &str, schemes: [&str; 2], meaning: &str) -> Result<Uri, String> {
         let text = self.required_string(key, meaning)?;
-        let is_plain = text.bytes().all(|byte| byte.is_ascii_graphic() && !b"#<>".contains(&byte));
+        let is_plain = text
+            .bytes()
+            .all(|byte| byte.is_ascii_graphic() && !b"#<>".contains(&byte));
         let url = text.parse::<Uri>().ok().filter(|url| {
             is_plain
-                && url.scheme_str().is_some_and(|scheme| schemes.contains(&scheme))
+                && url
+                    .scheme_str()
+                    .is_some_and(|scheme| schemes.contains(&scheme))
                 && url.host().is_some_and(|host| !host.is_empty())
         });
         let [first, second] = schemes;
@@ -103,7 +120,9 @@ impl<'a> ChannelTable<'a> {
         })?;
         let authority = url.authority().map_or("", |authority| authority.as_str());
         if authority.contains('@') {
-            return Err(format!("{key} cannot hold credentials; remove the part before '@'"));
+            return Err(format!(
+                "{key} cannot hold credentials; remove the part before '@'"
+            ));
         }
         if url.host() != Some(authority) && url.port_u16().is_none_or(|port| port == 0) {
             return Err(format!("{key} needs a port from 1 to 65535, or none"));
@@ -124,15 +143,16 @@ impl<'a> ChannelTable<'a> {
 
     /// The I/O environment for connections to the channel's server. With TLS, it trusts the certificate authorities of the setting `ca_file`.
     pub(crate) fn client_env(&self, has_tls: bool) -> Result<Env, String> {
-        let authorities = self.string("ca_file")?.map(|path| self.directory.join(path));
+        let authorities = self
+            .string("ca_file")?
+            .map(|path| self.directory.join(path));
         match (has_tls, authorities) {
             (true, path) => security::dial_trusting(self.env, path.as_deref())
                 .map_err(|error| format!("ca_file: {error}")),
             (false, None) => Ok(self.env.clone()),
-            (false, Some(_)) => {
-                Err("ca_file has no effect without TLS; remove it, or use a url with TLS"
-                    .to_owned())
-            }
+            (false, Some(_)) => Err(
+                "ca_file has no effect without TLS; remove it, or use a url with TLS".to_owned(),
+            ),
         }
     }
 }

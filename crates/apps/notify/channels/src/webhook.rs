@@ -44,8 +44,9 @@ impl Webhook {
     /// Builds a webhook channel from its settings: the URL and the signing secrets. It keeps up to `parallel` idle connections.
     pub(crate) fn from_table(table: &ChannelTable<'_>, parallel: usize) -> Result<Webhook, String> {
         let url = table.url("url", HTTP_SCHEMES, "the URL that receives the notices")?;
-        let secrets =
-            table.string_list("secrets")?.filter(|secrets| (1..=KEYS_MAX).contains(&secrets.len()));
+        let secrets = table
+            .string_list("secrets")?
+            .filter(|secrets| (1..=KEYS_MAX).contains(&secrets.len()));
         let keys = secrets.and_then(|secrets| secrets.into_iter().map(parse_secret).collect()).ok_or_else(|| {
             format!(
                 "secrets must list one or two texts, each whsec_ and the base64 of {} to {} bytes; \
@@ -55,7 +56,13 @@ impl Webhook {
             )
         })?;
         let env = table.client_env(url.scheme_str() == Some("https"))?;
-        Ok(Webhook { env, url, keys, idle: Mutex::default(), idle_max: parallel })
+        Ok(Webhook {
+            env,
+            url,
+            keys,
+            idle: Mutex::default(),
+            idle_max: parallel,
+        })
     }
 
     /// Posts a notice once. `Err` is an attempt that ended before a response. Once the status has arrived, its outcome is stored in `on_timeout`, which the caller uses if the rest takes too long.
@@ -97,8 +104,9 @@ impl Webhook {
 
         let body = Bytes::from(body);
         if let Some(mut connection) = self.take_idle()
-            && let Ok(response) =
-                connection.send(Method::POST, &self.url, &headers, body.clone()).await
+            && let Ok(response) = connection
+                .send(Method::POST, &self.url, &headers, body.clone())
+                .await
         {
             return Ok((connection, response));
         }
@@ -107,7 +115,9 @@ impl Webhook {
         let mut connection = connection.map_err(|error| {
             AttemptOutcome::retry(format!("cannot connect: {}", root_cause(&*error)))
         })?;
-        let response = connection.send(Method::POST, &self.url, &headers, body).await;
+        let response = connection
+            .send(Method::POST, &self.url, &headers, body)
+            .await;
         let response = response.map_err(|error| {
             AttemptOutcome::retry(format!("no answer: {}", root_cause(&*error)))
         })?;
@@ -127,8 +137,10 @@ impl Webhook {
             status if status.is_success() => Verdict::Delivered,
             StatusCode::GONE => Verdict::Failed,
             _ => {
-                let retry_header =
-                    response.headers().get("retry-after").and_then(|header| header.to_str().ok());
+                let retry_header = response
+                    .headers()
+                    .get("retry-after")
+                    .and_then(|header| header.to_str().ok());
                 Verdict::Retry {
                     not_before: retry_header
                         .and_then(|value| parse_retry_after(value, self.env.clock.wall_ms())),
@@ -140,9 +152,12 @@ impl Webhook {
 }
 
 fn parse_secret(secret: &str) -> Option<hmac::Key> {
-    let bytes =
-        STANDARD_NO_PAD.decode(secret.strip_prefix("whsec_")?.trim_end_matches('=')).ok()?;
-    KEY_BYTES.contains(&bytes.len()).then(|| hmac::Key::new(hmac::HMAC_SHA256, &bytes))
+    let bytes = STANDARD_NO_PAD
+        .decode(secret.strip_prefix("whsec_")?.trim_end_matches('='))
+        .ok()?;
+    KEY_BYTES
+        .contains(&bytes.len())
+        .then(|| hmac::Key::new(hmac::HMAC_SHA256, &bytes))
 }
 
 /// The value of `webhook-signature`: one signature for each key.
@@ -154,8 +169,11 @@ fn sign(keys: &[hmac::Key], id: &str, timestamp: &str, body: &str) -> String {
 
 /// The JSON body for a notice. Every attempt sends the same one.
 fn json_body(notice: &Notice) -> String {
-    let fields: Map<String, Value> =
-        notice.data.iter().map(|(name, value)| (name.clone(), json!(value))).collect();
+    let fields: Map<String, Value> = notice
+        .data
+        .iter()
+        .map(|(name, value)| (name.clone(), json!(value)))
+        .collect();
     let body = json!({
         "type": "notify.message",
         "timestamp": Timestamp::from_millisecond(notice.sent_ms).unwrap_or_default().to_string(),
@@ -180,7 +198,10 @@ fn parse_retry_after(value: &str, now_ms: i64) -> Option<Duration> {
     let pause = if !value.is_empty() && value.bytes().all(|byte| byte.is_ascii_digit()) {
         Duration::from_secs(value.parse().unwrap_or(u64::MAX))
     } else {
-        let until_ms = DateTimeParser::new().parse_timestamp(value).ok()?.as_millisecond();
+        let until_ms = DateTimeParser::new()
+            .parse_timestamp(value)
+            .ok()?
+            .as_millisecond();
         Duration::from_millis(until_ms.saturating_sub(now_ms).try_into().ok()?)
     };
     Some(pause.min(RETRY_AFTER_MAX))

@@ -56,10 +56,18 @@ impl WeChat {
             "the URL of WeChat's API, which docs/guide/notify-channels.md names",
         )?;
         Ok(WeChat {
-            app_id: table.required_string("app_id", "the mini program's AppID")?.to_owned(),
-            secret: table.required_string("secret", "the mini program's AppSecret")?.to_owned(),
-            state: table.choice("state", &["formal", "trial", "developer"])?.unwrap_or("formal"),
-            lang: table.choice("lang", &["zh_CN", "zh_HK", "zh_TW", "en_US"])?.unwrap_or("zh_CN"),
+            app_id: table
+                .required_string("app_id", "the mini program's AppID")?
+                .to_owned(),
+            secret: table
+                .required_string("secret", "the mini program's AppSecret")?
+                .to_owned(),
+            state: table
+                .choice("state", &["formal", "trial", "developer"])?
+                .unwrap_or("formal"),
+            lang: table
+                .choice("lang", &["zh_CN", "zh_HK", "zh_TW", "en_US"])?
+                .unwrap_or("zh_CN"),
             env: table.client_env(base_url.starts_with("https:"))?,
             base_url,
             token: None.into(),
@@ -103,7 +111,11 @@ impl WeChat {
         });
 
         // WeChat opens only the mini program's own pages, whose names begin without a slash.
-        let page = notice.page.as_deref().filter(|page| !is_url(page)).unwrap_or_default();
+        let page = notice
+            .page
+            .as_deref()
+            .filter(|page| !is_url(page))
+            .unwrap_or_default();
         let page = page.trim_start_matches('/');
         if !page.is_empty() {
             body["page"] = page.into();
@@ -124,16 +136,24 @@ impl WeChat {
         let path = format!("/cgi-bin/message/subscribe/send?access_token={encoded_token}");
         let (connection, url) = self.connect(&path).await.map_err(AttemptOutcome::retry)?;
         let unknown = |reason: &str| {
-            AttemptOutcome::new(Verdict::Unknown, format!("WeChat may have the message: {reason}"))
+            AttemptOutcome::new(
+                Verdict::Unknown,
+                format!("WeChat may have the message: {reason}"),
+            )
         };
         let previous_on_timeout = std::mem::replace(on_timeout, unknown("no answer in time"));
-        let response =
-            post_json(connection, &url, body).await.map_err(|reason| unknown(&reason))?;
-        let code =
-            response["errcode"].as_i64().ok_or_else(|| unknown("the answer has no errcode"))?;
+        let response = post_json(connection, &url, body)
+            .await
+            .map_err(|reason| unknown(&reason))?;
+        let code = response["errcode"]
+            .as_i64()
+            .ok_or_else(|| unknown("the answer has no errcode"))?;
         *on_timeout = previous_on_timeout;
         let result = describe_response(&response, &[token, &encoded_token, &self.secret]);
-        Ok((code, AttemptOutcome::new(verdict_for_errcode(code, self.env.clock.wall_ms()), result)))
+        Ok((
+            code,
+            AttemptOutcome::new(verdict_for_errcode(code, self.env.clock.wall_ms()), result),
+        ))
     }
 
     /// The cached WeChat access token, or a new one if that is about to expire or is the `rejected` one. The lock stays held, so that only one attempt fetches a token.
@@ -159,17 +179,28 @@ impl WeChat {
             json!({"grant_type": "client_credential", "appid": self.app_id, "secret": self.secret});
         let (connection, url) = self.connect("/cgi-bin/stable_token").await?;
         let response = post_json(connection, &url, body.to_string().into()).await?;
-        let text = response["access_token"].as_str().filter(|text| !text.is_empty());
-        let text = text.ok_or_else(|| describe_response(&response, &[&self.secret]))?.to_owned();
+        let text = response["access_token"]
+            .as_str()
+            .filter(|text| !text.is_empty());
+        let text = text
+            .ok_or_else(|| describe_response(&response, &[&self.secret]))?
+            .to_owned();
         let ttl = Duration::from_secs(response["expires_in"].as_u64().unwrap_or(0));
-        Ok(Token { text, replace_at: now + ttl.min(TOKEN_LIFE_MAX).saturating_sub(TOKEN_MARGIN) })
+        Ok(Token {
+            text,
+            replace_at: now + ttl.min(TOKEN_LIFE_MAX).saturating_sub(TOKEN_MARGIN),
+        })
     }
 
     async fn connect(&self, path: &str) -> Result<(Connection, Uri), String> {
-        let url =
-            format!("{}{path}", self.base_url).parse().map_err(|_| "the token is too long")?;
+        let url = format!("{}{path}", self.base_url)
+            .parse()
+            .map_err(|_| "the token is too long")?;
         let connection = Connection::open(&self.env, &url).await;
-        Ok((connection.map_err(|error| format!("cannot connect: {}", root_cause(&*error)))?, url))
+        Ok((
+            connection.map_err(|error| format!("cannot connect: {}", root_cause(&*error)))?,
+            url,
+        ))
     }
 }
 
@@ -181,8 +212,9 @@ async fn post_json(mut connection: Connection, url: &Uri, body: Bytes) -> Result
     if !response.status().is_success() {
         return Err(format!("HTTP {}", response.status().as_u16()));
     }
-    let body =
-        web::read_body(response, ANSWER_BYTES_MAX).await.map_err(|error| root_cause(&*error))?;
+    let body = web::read_body(response, ANSWER_BYTES_MAX)
+        .await
+        .map_err(|error| root_cause(&*error))?;
     serde_json::from_slice(&body).map_err(|_| "the answer is not JSON".to_owned())
 }
 
@@ -216,8 +248,11 @@ fn describe_response(response: &Value, secrets: &[&str]) -> String {
 }
 
 fn percent_encoded(text: &str) -> String {
-    const RESERVED: &AsciiSet =
-        &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
+        .remove(b'-')
+        .remove(b'.')
+        .remove(b'_')
+        .remove(b'~');
     utf8_percent_encode(text, RESERVED).to_string()
 }
 

@@ -31,7 +31,11 @@ fn reply_to_retry(
             entry.action == ConsentAction::Accept && entry.template.as_ref() == Some(name)
         })
     };
-    let accepted = Vec::from_iter(templates.iter().map(|template| was_accepted(&template.name)));
+    let accepted = Vec::from_iter(
+        templates
+            .iter()
+            .map(|template| was_accepted(&template.name)),
+    );
 
     let has_same_options = earlier
         .iter()
@@ -80,14 +84,21 @@ impl<'b> UserUpdate<'_, 'b> {
         let has_saved_rejection =
             |id| !answers.are_saved && self.profile.saved_answers.contains(&(id, false));
         let accepted = Vec::from_iter(
-            answers.templates.iter().map(|(id, accepts)| *accepts && !has_saved_rejection(*id)),
+            answers
+                .templates
+                .iter()
+                .map(|(id, accepts)| *accepts && !has_saved_rejection(*id)),
         );
         let decisions = || templates.iter().copied().zip(accepted.iter().copied());
 
-        let rate_check =
-            if answers.origin == Origin::User { self.check_change_rate() } else { Ok(()) };
-        let accepted_ids =
-            decisions().filter(|(_, accepts)| *accepts).map(|(template, _)| template.id);
+        let rate_check = if answers.origin == Origin::User {
+            self.check_change_rate()
+        } else {
+            Ok(())
+        };
+        let accepted_ids = decisions()
+            .filter(|(_, accepts)| *accepts)
+            .map(|(template, _)| template.id);
         let allowed = rate_check
             .and_then(|()| self.check_consent_limits(accepted_ids, answers.item.as_deref()));
         let Err(error) = allowed else {
@@ -140,14 +151,20 @@ impl<'b> UserUpdate<'_, 'b> {
         }
 
         // Drop a remembered answer that this one overrides. Any rejection ends a remembered acceptance, or a page would subscribe again without asking. A remembered rejection ends only with a remembered acceptance.
-        self.profile.saved_answers.retain(|&(saved_id, saved_accepts)| {
-            saved_id != id || saved_accepts == accepts || (accepts && !answers.are_saved)
-        });
+        self.profile
+            .saved_answers
+            .retain(|&(saved_id, saved_accepts)| {
+                saved_id != id || saved_accepts == accepts || (accepts && !answers.are_saved)
+            });
         if answers.are_saved && !self.profile.saved_answers.contains(&(id, accepts)) {
             self.profile.saved_answers.push((id, accepts));
         }
 
-        let action = if accepts { ConsentAction::Accept } else { ConsentAction::Reject };
+        let action = if accepts {
+            ConsentAction::Accept
+        } else {
+            ConsentAction::Reject
+        };
         let entry = self.history_entry(action, Some(id), request_id);
         HistoryEntry {
             item: answers.item.clone(),
@@ -162,8 +179,17 @@ impl<'b> UserUpdate<'_, 'b> {
         let is_recent = |entry: &&HistoryEntry| {
             entry.origin == Origin::User && entry.time.abs_diff(self.step.now) < 60_000
         };
-        let recent = self.user_state.decode_history().iter().filter(is_recent).count();
-        if recent < CHANGES_PER_MINUTE_MAX { Ok(()) } else { Err(LedgerError::RateLimited) }
+        let recent = self
+            .user_state
+            .decode_history()
+            .iter()
+            .filter(is_recent)
+            .count();
+        if recent < CHANGES_PER_MINUTE_MAX {
+            Ok(())
+        } else {
+            Err(LedgerError::RateLimited)
+        }
     }
 
     /// Fails unless the user can consent to each of these notification templates, for `item`. Notifications must be switched on, and the partition must have memory left. The user must also stay within the limits on consents, and on credits, each of which allows one message.
@@ -173,27 +199,44 @@ impl<'b> UserUpdate<'_, 'b> {
         item: Option<&str>,
     ) -> Result<(), LedgerError> {
         // One entry for each template: the consent that the user has already, if any.
-        let existing = Vec::from_iter(
-            templates
-                .map(|id| self.profile.consents.iter().find(|consent| consent.is_for(id, item))),
-        );
+        let existing = Vec::from_iter(templates.map(|id| {
+            self.profile
+                .consents
+                .iter()
+                .find(|consent| consent.is_for(id, item))
+        }));
         if self.profile.is_disabled && !existing.is_empty() {
             return Err(LedgerError::SwitchedOff);
         }
 
         // With no template to accept, little is stored, so only a new user needs free memory.
-        if existing.is_empty() { self.check_memory_for_new_user() } else { self.check_memory() }?;
+        if existing.is_empty() {
+            self.check_memory_for_new_user()
+        } else {
+            self.check_memory()
+        }?;
         let new_consents = existing.iter().filter(|consent| consent.is_none()).count();
-        let has_max_credits =
-            existing.iter().flatten().any(|consent| consent.credits >= Some(CREDITS_MAX));
+        let has_max_credits = existing
+            .iter()
+            .flatten()
+            .any(|consent| consent.credits >= Some(CREDITS_MAX));
         let is_over_limit =
             new_consents > 0 && self.profile.consents.len() + new_consents > CONSENTS_MAX;
-        if has_max_credits || is_over_limit { Err(LedgerError::TooManyConsents) } else { Ok(()) }
+        if has_max_credits || is_over_limit {
+            Err(LedgerError::TooManyConsents)
+        } else {
+            Ok(())
+        }
     }
 
     /// Adds a credit, which allows one message, to the user's consent to a template and item. Creates the consent if it is missing. A long-term consent has no credits.
     fn add_credit(&mut self, template: u32, item: Option<&str>, kind: ConsentKind, since: i64) {
-        match self.profile.consents.iter_mut().find(|consent| consent.is_for(template, item)) {
+        match self
+            .profile
+            .consents
+            .iter_mut()
+            .find(|consent| consent.is_for(template, item))
+        {
             Some(consent) => consent.credits = consent.credits.map(|credits| credits + 1),
             None => {
                 let credits = (kind == ConsentKind::OneTime).then_some(1);
@@ -210,9 +253,14 @@ impl<'b> UserUpdate<'_, 'b> {
     /// The index of the consent that allows this message: the one to its item, or else the one to any item.
     pub fn find_consent(&self, message: &Message) -> Result<usize, LedgerError> {
         let find = |item| {
-            self.profile.consents.iter().position(|consent| consent.is_for(message.template, item))
+            self.profile
+                .consents
+                .iter()
+                .position(|consent| consent.is_for(message.template, item))
         };
-        find(message.item.as_deref()).or_else(|| find(None)).ok_or(LedgerError::NoConsent)
+        find(message.item.as_deref())
+            .or_else(|| find(None))
+            .ok_or(LedgerError::NoConsent)
     }
 
     /// Spends a credit of the consent at `consent_index` on a message. A one-time consent ends with its last credit.
@@ -232,8 +280,17 @@ impl<'b> UserUpdate<'_, 'b> {
             .is_ok_and(|template| template.latest.kind == ConsentKind::OneTime)
         {
             // The credit goes back where it came from: the consent to the message's item, or the consent to any item.
-            let item = if message.uses_item_consent { message.item.as_deref() } else { None };
-            self.add_credit(message.template, item, ConsentKind::OneTime, message.created);
+            let item = if message.uses_item_consent {
+                message.item.as_deref()
+            } else {
+                None
+            };
+            self.add_credit(
+                message.template,
+                item,
+                ConsentKind::OneTime,
+                message.created,
+            );
         }
     }
 
@@ -268,7 +325,10 @@ impl<'b> UserUpdate<'_, 'b> {
     /// Removes all of a user's consents to a template, after WeChat has reported that it has no consent of this user. Waiting messages stay, because they also go to the inbox and to other channels.
     pub fn revoke_for_wechat(&mut self, template: u32, request_id: u64) {
         self.record_if_changed(|update| {
-            update.profile.consents.retain(|consent| consent.template != template);
+            update
+                .profile
+                .consents
+                .retain(|consent| consent.template != template);
             HistoryEntry {
                 origin: Origin::WeChat,
                 ..update.history_entry(ConsentAction::Withdraw, Some(template), request_id)
@@ -295,7 +355,10 @@ impl<'b> UserUpdate<'_, 'b> {
         item: Option<&str>,
         request_id: u64,
     ) -> MessageCounts {
-        let cancellation = Cancellation { template, item: item.map(str::to_owned) };
+        let cancellation = Cancellation {
+            template,
+            item: item.map(str::to_owned),
+        };
         let (counts, _) = self.cancel(&cancellation, UnsentReason::Withdrawn(request_id));
         // Remove the consents after the refunds, so that a credit that is refunded to a withdrawn consent goes with it.
         self.profile.consents.retain(|consent| {
@@ -310,8 +373,9 @@ impl<'b> UserUpdate<'_, 'b> {
                 && stored_message.open_deliveries + stored_message.failed_deliveries > 0
         });
 
-        for (id, mut message) in
-            unfinished.into_iter().filter(|(_, message)| cancellation.matches(message))
+        for (id, mut message) in unfinished
+            .into_iter()
+            .filter(|(_, message)| cancellation.matches(message))
         {
             if let State::Sent { is_withdrawn, .. } = &mut message.state {
                 *is_withdrawn = true;
@@ -330,7 +394,12 @@ impl<'b> UserUpdate<'_, 'b> {
 
     /// Deletes the answer that the user has saved for later consent prompts about a template.
     pub fn forget_saved_answer(&mut self, template: u32, request_id: u64) -> LedgerResult {
-        if let Some(index) = self.profile.saved_answers.iter().position(|&(id, _)| id == template) {
+        if let Some(index) = self
+            .profile
+            .saved_answers
+            .iter()
+            .position(|&(id, _)| id == template)
+        {
             self.check_change_rate()?;
             self.profile.saved_answers.remove(index);
             self.append_history(vec![self.history_entry(
@@ -346,10 +415,18 @@ impl<'b> UserUpdate<'_, 'b> {
     pub fn set_enabled(&mut self, is_on: bool, request_id: u64) -> LedgerResult {
         if self.profile.is_disabled == is_on {
             // No rate limit keeps a user from switching off.
-            if is_on { self.check_change_rate() } else { self.check_memory_for_new_user() }?;
+            if is_on {
+                self.check_change_rate()
+            } else {
+                self.check_memory_for_new_user()
+            }?;
             self.profile.is_disabled = !is_on;
             self.append_history(vec![self.history_entry(
-                if is_on { ConsentAction::SwitchOn } else { ConsentAction::SwitchOff },
+                if is_on {
+                    ConsentAction::SwitchOn
+                } else {
+                    ConsentAction::SwitchOff
+                },
                 None,
                 request_id,
             )]);
@@ -364,8 +441,9 @@ impl<'b> UserUpdate<'_, 'b> {
         template: Option<u32>,
         request_id: u64,
     ) -> HistoryEntry {
-        let template =
-            template.and_then(|id| self.template(id).ok()).map(|template| template.name.clone());
+        let template = template
+            .and_then(|id| self.template(id).ok())
+            .map(|template| template.name.clone());
         HistoryEntry {
             time: self.step.now,
             request_id,
@@ -381,7 +459,10 @@ impl<'b> UserUpdate<'_, 'b> {
     fn proves_current_consent(&self, entries: &[HistoryEntry]) -> bool {
         let Some((
             first @ HistoryEntry {
-                action: ConsentAction::Accept, template: Some(name), item, ..
+                action: ConsentAction::Accept,
+                template: Some(name),
+                item,
+                ..
             },
             later,
         )) = entries.split_first()
@@ -390,7 +471,10 @@ impl<'b> UserUpdate<'_, 'b> {
         };
         let template = self.step.catalog.template(app_of(&self.user_key), name);
         template.is_some_and(|template| {
-            self.profile.consents.iter().any(|consent| consent.is_for(template.id, item.as_deref()))
+            self.profile
+                .consents
+                .iter()
+                .any(|consent| consent.is_for(template.id, item.as_deref()))
         }) && !later.iter().any(|entry| {
             (entry.action, &entry.template, &entry.item) == (first.action, &first.template, item)
         })

@@ -13,13 +13,17 @@ const OUTCOME_LOST: &str = "The outcome is lost: the node stopped, or lost its p
 
 impl Delivery {
     fn log_attempt(&mut self, now: i64, result: String) {
-        self.log.drain(..(self.log.len() + 1).saturating_sub(LOG_MAX));
+        self.log
+            .drain(..(self.log.len() + 1).saturating_sub(LOG_MAX));
         self.log.push((now, result));
     }
 
     /// Counts a running attempt to deliver a notification as failed, because its outcome was never reported. The delivery is due again at once. If it must not be repeated, it ends as unknown instead.
     fn mark_attempt_lost(&mut self, now: i64) {
-        if let DeliveryProgress::Trying { is_at_most_once, .. } = self.progress {
+        if let DeliveryProgress::Trying {
+            is_at_most_once, ..
+        } = self.progress
+        {
             self.log_attempt(now, OUTCOME_LOST.to_owned());
             self.failures += 1;
             self.progress = if is_at_most_once {
@@ -54,7 +58,9 @@ impl Ledger {
                 .get(&options.channel)
                 .into_iter()
                 .flat_map(|queue| queue.range((after.clone(), Bound::Unbounded)));
-            let mut due = due.take_while(|(due_ms, ..)| *due_ms <= step.now).take(STEP_SLOTS_MAX);
+            let mut due = due
+                .take_while(|(due_ms, ..)| *due_ms <= step.now)
+                .take(STEP_SLOTS_MAX);
             let Some(entry) = due.find(|(_, key, _)| !busy_users.contains(key)).cloned() else {
                 break;
             };
@@ -100,7 +106,10 @@ impl UserUpdate<'_, '_> {
         let has_expired = now >= message.expires;
         let is_due = |delivery: &&mut Delivery| {
             delivery.channel == options.channel
-                && delivery.progress.due_ms().is_some_and(|due_ms| due_ms <= now)
+                && delivery
+                    .progress
+                    .due_ms()
+                    .is_some_and(|due_ms| due_ms <= now)
         };
         let delivery = message.deliveries.iter_mut().find(is_due)?;
         // If an attempt is still recorded as running, its lease has ended.
@@ -139,13 +148,23 @@ impl UserUpdate<'_, '_> {
     /// The `ticket` is a random number that identifies the attempt. A report is ignored if it comes twice, or after a later attempt has begun.
     pub fn record_attempt_result(
         &mut self,
-        AttemptReport { id, channel, ticket, verdict, result }: AttemptReport,
+        AttemptReport {
+            id,
+            channel,
+            ticket,
+            verdict,
+            result,
+        }: AttemptReport,
         request_id: u64,
     ) -> Reply {
-        let Some(mut message) = self.message(id) else { return Reply::Done };
+        let Some(mut message) = self.message(id) else {
+            return Reply::Done;
+        };
         let now = self.step.now;
-        let is_withdrawn =
-            matches!(self.blocking_reason(&message), Some(UnsentReason::Withdrawn(_)));
+        let is_withdrawn = matches!(
+            self.blocking_reason(&message),
+            Some(UnsentReason::Withdrawn(_))
+        );
         let is_awaited = |delivery: &&mut Delivery| match delivery.progress {
             _ if delivery.channel != channel || delivery.ticket != ticket => false,
             // An attempt that counted as lost may still report late.
@@ -205,7 +224,9 @@ impl UserUpdate<'_, '_> {
         let delivery = delivery.ok_or(LedgerError::NoFailedDelivery)?;
         delivery.progress = DeliveryProgress::Waiting(now);
         delivery.failures = 0;
-        message.expires = message.expires.max(now + self.step.clock_skew_ms + RESEND_MS);
+        message.expires = message
+            .expires
+            .max(now + self.step.clock_skew_ms + RESEND_MS);
         self.store_message(id, &message);
         // `false`: the message is not new.
         Ok(Reply::Message(id, Box::new(message), false))

@@ -102,7 +102,10 @@ pub struct Ledger {
 
 /// A hash of a template and an item, under which the index lists the users with a consent to them.
 pub(crate) fn consent_hash(template: u32, item: Option<&str>) -> u64 {
-    u64::from_be_bytes(digest(&[&template.to_be_bytes(), item.unwrap_or_default().as_bytes()]))
+    u64::from_be_bytes(digest(&[
+        &template.to_be_bytes(),
+        item.unwrap_or_default().as_bytes(),
+    ]))
 }
 
 impl Consent {
@@ -115,7 +118,11 @@ impl Ledger {
     /// An empty ledger. `instance_id` must differ from that of every earlier ledger of the partition.
     #[must_use]
     pub fn new(retention_ms: i64, instance_id: u64) -> Ledger {
-        Ledger { retention_ms, instance_id, ..Ledger::default() }
+        Ledger {
+            retention_ms,
+            instance_id,
+            ..Ledger::default()
+        }
     }
 
     /// Applies the next record of the partition's log to the state of the user in its key. `None` is a tombstone. Returns false if the record cannot be decoded.
@@ -135,7 +142,9 @@ impl Ledger {
             (RecordKind::Head, None) => user_state.profile = Box::default(),
             (RecordKind::History, None) => user_state.history = Box::default(),
             (RecordKind::Message(id), None) => {
-                user_state.messages.retain(|stored_message| stored_message.id != id);
+                user_state
+                    .messages
+                    .retain(|stored_message| stored_message.id != id);
             }
             (RecordKind::Head, Some(bytes)) if decode::<UserProfile>(bytes).is_some() => {
                 user_state.profile = bytes.into();
@@ -167,8 +176,11 @@ impl Ledger {
             user_state.consent_count = consents.len() as u32;
             user_state.timer_ms = user_state.next_deadline(self.retention_ms);
             self.timers.reschedule(key, None, user_state.timer_ms);
-            self.users_by_consent
-                .extend(consents.iter().map(|consent| (consent.index_hash(), key.clone())));
+            self.users_by_consent.extend(
+                consents
+                    .iter()
+                    .map(|consent| (consent.index_hash(), key.clone())),
+            );
             for stored_message in &user_state.messages {
                 self.enqueue(key, stored_message);
             }
@@ -196,7 +208,12 @@ impl Ledger {
         };
 
         match request {
-            Request::User { app, key, request_id, operation } => {
+            Request::User {
+                app,
+                key,
+                request_id,
+                operation,
+            } => {
                 check_app(app_of(&key), app)?;
                 match operation {
                     UserOperation::Read(selection) => self.read_user(step.catalog, &key, selection),
@@ -205,21 +222,32 @@ impl Ledger {
                     }
                 }
             }
-            Request::Scan { app: (id, name), from, scan } => {
+            Request::Scan {
+                app: (id, name),
+                from,
+                scan,
+            } => {
                 check_app(&name, id)?;
-                let range = UserRange { app: &name, from: &from };
+                let range = UserRange {
+                    app: &name,
+                    from: &from,
+                };
                 match scan {
                     Scan::Broadcast(new_message) => self.broadcast(step, range, &new_message),
                     Scan::Cancel(cancellation, request_id) => {
                         Ok(self.cancel_all(step, range, &cancellation, request_id))
                     }
                     Scan::Users(limit) => Ok(self.list_users(step.catalog, range, limit)),
-                    Scan::Messages { filter, skip, limit } => {
-                        Ok(self.list_messages(range, filter, skip, limit))
-                    }
+                    Scan::Messages {
+                        filter,
+                        skip,
+                        limit,
+                    } => Ok(self.list_messages(range, filter, skip, limit)),
                 }
             }
-            Request::Stats => Ok(Reply::Stats(self.stats_by_app.clone().into_iter().collect())),
+            Request::Stats => Ok(Reply::Stats(
+                self.stats_by_app.clone().into_iter().collect(),
+            )),
             Request::InboxChanges(since) => Ok(self.changes_since(since)),
             Request::BeginAttempts(options) => {
                 Ok(Reply::Attempts(self.begin_attempts(step, &options)))
@@ -230,14 +258,18 @@ impl Ledger {
     /// Runs the timers of a partition's notification state. First it sends, expires and removes the messages that are due. Then, if templates or applications were deleted, it sweeps through all users to remove their data. It stops at the step's work limit, and the next tick goes on.
     pub fn tick(&mut self, step: &mut StepContext<'_>) {
         while !step.is_exhausted() {
-            let Some(key) = self.timers.due(step.now).next().cloned() else { break };
+            let Some(key) = self.timers.due(step.now).next().cloned() else {
+                break;
+            };
             // Every update also processes the user's due messages, so it needs no change of its own.
             self.update_user(step, &key, |_| ());
         }
         while self.applied_deletions != step.catalog.deletion_count() && !step.is_exhausted() {
             // Continue the running sweep after its last user, or start one for all deletions so far.
-            let (deletions, last_key) =
-                self.deletion_sweep.take().unwrap_or((step.catalog.deletion_count(), "".into()));
+            let (deletions, last_key) = self
+                .deletion_sweep
+                .take()
+                .unwrap_or((step.catalog.deletion_count(), "".into()));
             match self
                 .users
                 .range::<str, _>((Bound::Excluded(&*last_key), Bound::Unbounded))
@@ -345,7 +377,9 @@ impl Ledger {
 
     /// Remembers that a user's inbox has changed, so that its live streams get woken. Nothing is kept until a stream has asked for changes.
     pub(crate) fn record_inbox_change(&mut self, key: &str) {
-        let Some(changes) = &mut self.changed_inboxes else { return };
+        let Some(changes) = &mut self.changed_inboxes else {
+            return;
+        };
         if changes.len() == CHANGES_MAX {
             changes.pop_front();
         }
@@ -359,10 +393,11 @@ impl Ledger {
     fn changes_since(&mut self, since: Option<ChangeCursor>) -> Reply {
         // Changes are recorded only from the first such request on.
         let changes = self.changed_inboxes.get_or_insert_default();
-        let missed_count =
-            since.filter(|&ChangeCursor(instance_id, _)| instance_id == self.instance_id).and_then(
-                |ChangeCursor(_, seen)| usize::try_from(self.change_count.checked_sub(seen)?).ok(),
-            );
+        let missed_count = since
+            .filter(|&ChangeCursor(instance_id, _)| instance_id == self.instance_id)
+            .and_then(|ChangeCursor(_, seen)| {
+                usize::try_from(self.change_count.checked_sub(seen)?).ok()
+            });
         let first_missed =
             missed_count.and_then(|missed_count| changes.len().checked_sub(missed_count));
         Reply::InboxChanges(

@@ -47,7 +47,10 @@ impl StoredMessage {
             }
             Filter::Expired => unsent_reason() == Some(UnsentReason::Expired),
             Filter::Dropped => {
-                matches!(unsent_reason(), Some(UnsentReason::SwitchedOff | UnsentReason::Banned))
+                matches!(
+                    unsent_reason(),
+                    Some(UnsentReason::SwitchedOff | UnsentReason::Banned)
+                )
             }
             Filter::Failed => self.failed_deliveries > 0,
             Filter::Retrying => self.open_deliveries > 0,
@@ -73,19 +76,26 @@ impl Ledger {
                 (user_state, Some(Box::new(profile)))
             });
         let mut selected =
-            Vec::from_iter(user_state.messages.iter().filter(|stored_message| match selection {
-                _ if catalog.has_deleted(stored_message.template) => false,
-                ReadSelection::All => true,
-                ReadSelection::Profile => false,
-                ReadSelection::ProfileAndWaiting => stored_message.stage == MessageStage::Waiting,
-                ReadSelection::Message(id) => stored_message.id == id,
-                ReadSelection::InboxBefore(position, _) => {
-                    stored_message.is_in_inbox() && stored_message.time_ms < position
-                }
-                ReadSelection::InboxAfter(position, _) => {
-                    stored_message.is_in_inbox() && stored_message.time_ms > position
-                }
-            }));
+            Vec::from_iter(
+                user_state
+                    .messages
+                    .iter()
+                    .filter(|stored_message| match selection {
+                        _ if catalog.has_deleted(stored_message.template) => false,
+                        ReadSelection::All => true,
+                        ReadSelection::Profile => false,
+                        ReadSelection::ProfileAndWaiting => {
+                            stored_message.stage == MessageStage::Waiting
+                        }
+                        ReadSelection::Message(id) => stored_message.id == id,
+                        ReadSelection::InboxBefore(position, _) => {
+                            stored_message.is_in_inbox() && stored_message.time_ms < position
+                        }
+                        ReadSelection::InboxAfter(position, _) => {
+                            stored_message.is_in_inbox() && stored_message.time_ms > position
+                        }
+                    }),
+            );
 
         selected.sort_by_key(|stored_message| stored_message.time_ms);
         let count = selected.len();
@@ -109,16 +119,21 @@ impl Ledger {
                     Some(std::mem::replace(sum, *sum + stored_message.bytes.len()))
                 });
                 selected.truncate(
-                    start_offsets.take_while(|offset| *offset < PAGE_BYTES_MAX).count().min(limit),
+                    start_offsets
+                        .take_while(|offset| *offset < PAGE_BYTES_MAX)
+                        .count()
+                        .min(limit),
                 );
                 (None, Vec::new())
             }
         };
 
         let to_reply_message = |stored_message: &StoredMessage| match selection {
-            ReadSelection::ProfileAndWaiting => {
-                Message { values: Vec::new(), page: None, ..stored_message.decode() }
-            }
+            ReadSelection::ProfileAndWaiting => Message {
+                values: Vec::new(),
+                page: None,
+                ..stored_message.decode()
+            },
             _ => stored_message.decode(),
         };
         let has_more = selected.len() < count;
@@ -166,7 +181,11 @@ impl Ledger {
     ) -> Reply {
         let mut page = Vec::new();
         let mut examined = 0;
-        let stats = self.stats_by_app.get(range.app).copied().unwrap_or_default();
+        let stats = self
+            .stats_by_app
+            .get(range.app)
+            .copied()
+            .unwrap_or_default();
         let candidate_count = match filter {
             None => stats.waiting + stats.ended,
             Some(Filter::Waiting) => stats.waiting,
@@ -185,9 +204,14 @@ impl Ledger {
 
             examined += 1 + user_state.messages.len();
             for (index, stored_message) in
-                user_state.messages.iter().enumerate().skip(skip).filter(|(_, stored_message)| {
-                    filter.is_none_or(|filter| stored_message.matches_filter(filter))
-                })
+                user_state
+                    .messages
+                    .iter()
+                    .enumerate()
+                    .skip(skip)
+                    .filter(|(_, stored_message)| {
+                        filter.is_none_or(|filter| stored_message.matches_filter(filter))
+                    })
             {
                 if page.len() == limit {
                     return Reply::Messages(page, Some((key.to_string(), index)));

@@ -106,7 +106,11 @@ pub enum Scan {
 
 /// Which messages a list has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(schemars::JsonSchema), schemars(rename = "MessageFilter"))]
+#[cfg_attr(
+    feature = "openapi",
+    derive(schemars::JsonSchema),
+    schemars(rename = "MessageFilter")
+)]
 #[serde(rename_all = "snake_case")]
 #[expect(
     missing_docs,
@@ -242,7 +246,11 @@ impl std::ops::AddAssign for MessageCounts {
 
 /// A user in a list.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(schemars::JsonSchema), schemars(rename = "NotifyUser"))]
+#[cfg_attr(
+    feature = "openapi",
+    derive(schemars::JsonSchema),
+    schemars(rename = "NotifyUser")
+)]
 pub struct Summary {
     /// The user's id.
     pub user: String,
@@ -331,9 +339,13 @@ impl Request {
     pub fn may_write(&self) -> bool {
         !matches!(
             self,
-            Request::User { operation: UserOperation::Read(_), .. }
-                | Request::Scan { scan: Scan::Users(_) | Scan::Messages { .. }, .. }
-                | Request::Stats
+            Request::User {
+                operation: UserOperation::Read(_),
+                ..
+            } | Request::Scan {
+                scan: Scan::Users(_) | Scan::Messages { .. },
+                ..
+            } | Request::Stats
                 | Request::InboxChanges(_)
         )
     }

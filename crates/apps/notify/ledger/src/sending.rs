@@ -83,16 +83,19 @@ impl Ledger {
         let mut counts = MessageCounts::default();
         let mut examined = 0;
         // Take one user more than a call may visit, so that its key can be returned.
-        let users = self.users_of(range).take(STEP_MAX + 1).map(|(key, user_state)| {
-            (
-                key.clone(),
-                user_state
-                    .messages
-                    .iter()
-                    .filter(|stored_message| stored_message.template == cancellation.template)
-                    .count(),
-            )
-        });
+        let users = self
+            .users_of(range)
+            .take(STEP_MAX + 1)
+            .map(|(key, user_state)| {
+                (
+                    key.clone(),
+                    user_state
+                        .messages
+                        .iter()
+                        .filter(|stored_message| stored_message.template == cancellation.template)
+                        .count(),
+                )
+            });
 
         for (index, (key, message_count)) in Vec::from_iter(users).into_iter().enumerate() {
             if index == STEP_MAX || examined >= STEP_MESSAGES_MAX || step.is_exhausted() {
@@ -100,7 +103,9 @@ impl Ledger {
             }
             if message_count > 0 {
                 counts += self.update_user(step, &key, |update| {
-                    update.cancel(cancellation, UnsentReason::Cancelled(request_id)).0
+                    update
+                        .cancel(cancellation, UnsentReason::Cancelled(request_id))
+                        .0
                 });
                 examined += message_count;
             }
@@ -179,9 +184,14 @@ impl UserUpdate<'_, '_> {
     pub fn blocking_reason(&self, message: &Message) -> Option<UnsentReason> {
         match message.state {
             // The id of the request that withdrew the consent is not stored here, so 0 stands in.
-            State::Sent { is_withdrawn: true, .. } => Some(UnsentReason::Withdrawn(0)),
+            State::Sent {
+                is_withdrawn: true, ..
+            } => Some(UnsentReason::Withdrawn(0)),
             _ if self.profile.is_disabled => Some(UnsentReason::SwitchedOff),
-            _ if self.template(message.template).is_ok_and(|template| template.is_banned()) => {
+            _ if self
+                .template(message.template)
+                .is_ok_and(|template| template.is_banned()) =>
+            {
                 Some(UnsentReason::Banned)
             }
             _ => None,
@@ -233,7 +243,11 @@ impl UserUpdate<'_, '_> {
     pub fn process_due_messages(&mut self) {
         let now = self.step.now;
         let retention_ms = self.retention_ms();
-        if self.user_state.next_deadline(retention_ms).is_none_or(|deadline| deadline > now) {
+        if self
+            .user_state
+            .next_deadline(retention_ms)
+            .is_none_or(|deadline| deadline > now)
+        {
             return;
         }
 
@@ -245,7 +259,10 @@ impl UserUpdate<'_, '_> {
         for (id, mut message) in due {
             match message.state {
                 State::Waiting => self.send(&mut message),
-                _ => message.deliveries.iter_mut().for_each(|delivery| delivery.expire(now)),
+                _ => message
+                    .deliveries
+                    .iter_mut()
+                    .for_each(|delivery| delivery.expire(now)),
             }
             self.store_message(id, &message);
         }

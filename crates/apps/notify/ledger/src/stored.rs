@@ -65,7 +65,11 @@ pub struct HistoryEntry {
 
 /// What a user has done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(schemars::JsonSchema), schemars(rename = "Deed"))]
+#[cfg_attr(
+    feature = "openapi",
+    derive(schemars::JsonSchema),
+    schemars(rename = "Deed")
+)]
 #[serde(rename_all = "snake_case")]
 #[expect(missing_docs, reason = "the names say it")]
 pub enum ConsentAction {
@@ -209,7 +213,11 @@ impl DeliveryProgress {
 
     /// When the outcome of a running attempt counts as lost.
     pub(crate) fn attempt_deadline(self) -> Option<i64> {
-        if matches!(self, DeliveryProgress::Trying { .. }) { self.due_ms() } else { None }
+        if matches!(self, DeliveryProgress::Trying { .. }) {
+            self.due_ms()
+        } else {
+            None
+        }
     }
 
     /// Whether the channel has given up, so that a person may resend it.
@@ -241,7 +249,11 @@ impl MessageId {
     /// The id of the message that a user gets for an idempotency key.
     #[must_use]
     pub fn from_idempotency_key(app: u32, user_key: &str, idempotency_key: &[u8]) -> MessageId {
-        MessageId(digest(&[&app.to_be_bytes(), user_key.as_bytes(), idempotency_key]))
+        MessageId(digest(&[
+            &app.to_be_bytes(),
+            user_key.as_bytes(),
+            idempotency_key,
+        ]))
     }
 }
 
@@ -262,7 +274,12 @@ impl FromStr for MessageId {
         }
 
         let number = u128::from_str_radix(text, 16).map_err(drop)?;
-        number.to_be_bytes().last_chunk().copied().map(MessageId).ok_or(())
+        number
+            .to_be_bytes()
+            .last_chunk()
+            .copied()
+            .map(MessageId)
+            .ok_or(())
     }
 }
 

@@ -40,7 +40,10 @@ fn draft(template: u32, item: Option<&str>, key: &str, due: i64) -> NewMessage {
         state: State::Waiting,
         deliveries: vec![Delivery::pending("c".into())],
     };
-    NewMessage { idempotency_key: key.into(), message }
+    NewMessage {
+        idempotency_key: key.into(),
+        message,
+    }
 }
 
 fn answer(template: u32, item: Option<&str>, (accepts, are_kept): (bool, bool)) -> UserOperation {
@@ -64,16 +67,31 @@ impl Bench {
             number: 0,
         };
         bench.put("once", Definition::default());
-        bench.put("long", Definition { kind: ConsentKind::LongTerm, ..Definition::default() });
+        bench.put(
+            "long",
+            Definition {
+                kind: ConsentKind::LongTerm,
+                ..Definition::default()
+            },
+        );
         bench
     }
 
     fn put(&mut self, name: &str, definition: Definition) {
-        self.requested(&CatalogRequest::Put("a".into(), name.into(), definition, Secret([0; 32])));
+        self.requested(&CatalogRequest::Put(
+            "a".into(),
+            name.into(),
+            definition,
+            Secret([0; 32]),
+        ));
     }
 
     fn requested(&mut self, requested: &CatalogRequest) {
-        self.catalog.changes_for(requested).unwrap().iter().for_each(|it| self.catalog.apply(it));
+        self.catalog
+            .changes_for(requested)
+            .unwrap()
+            .iter()
+            .for_each(|it| self.catalog.apply(it));
     }
 
     fn take(&mut self, request: Request) -> Result<Reply, LedgerError> {
@@ -96,14 +114,16 @@ impl Bench {
     }
 
     fn accept(&mut self, user: &str, template: u32, item: Option<&str>) {
-        self.ask(user, answer(template, item, (true, false))).unwrap();
+        self.ask(user, answer(template, item, (true, false)))
+            .unwrap();
     }
 
     fn send(&mut self, draft: NewMessage) -> Result<MessageId, LedgerError> {
-        self.ask("u", UserOperation::Send(draft)).map(|reply| match reply {
-            Reply::Message(id, ..) => id,
-            other => panic!("{other:?}"),
-        })
+        self.ask("u", UserOperation::Send(draft))
+            .map(|reply| match reply {
+                Reply::Message(id, ..) => id,
+                other => panic!("{other:?}"),
+            })
     }
 
     fn pass(&mut self, ms: i64) {
@@ -117,10 +137,20 @@ impl Bench {
         &mut self,
         user: &str,
     ) -> (UserProfile, Vec<HistoryEntry>, BTreeMap<MessageId, Message>) {
-        match self.ask(user, UserOperation::Read(ReadSelection::All)).unwrap() {
-            Reply::User { profile: head, history, messages, .. } => {
-                (*head.unwrap_or_default(), history, messages.into_iter().collect())
-            }
+        match self
+            .ask(user, UserOperation::Read(ReadSelection::All))
+            .unwrap()
+        {
+            Reply::User {
+                profile: head,
+                history,
+                messages,
+                ..
+            } => (
+                *head.unwrap_or_default(),
+                history,
+                messages.into_iter().collect(),
+            ),
             other => panic!("{other:?}"),
         }
     }
@@ -130,7 +160,12 @@ impl Bench {
     }
 
     fn credits(&mut self, user: &str) -> u32 {
-        self.export(user).0.consents.iter().filter_map(|it| it.credits).sum()
+        self.export(user)
+            .0
+            .consents
+            .iter()
+            .filter_map(|it| it.credits)
+            .sum()
     }
 
     fn attempts(&mut self, is_once: bool) -> Vec<DeliveryAttempt> {
@@ -170,9 +205,11 @@ impl Bench {
         let mut next = Some(String::new());
         let mut steps = 0;
         while let Some(from) = next {
-            let Ok(Reply::Counts(counts, rest)) =
-                self.take(Request::Scan { app: (APP, "a".into()), from, scan: scan.clone() })
-            else {
+            let Ok(Reply::Counts(counts, rest)) = self.take(Request::Scan {
+                app: (APP, "a".into()),
+                from,
+                scan: scan.clone(),
+            }) else {
                 panic!()
             };
             all += counts;
@@ -184,8 +221,12 @@ impl Bench {
 
     /// What compaction leaves of the log.
     fn compacted(&self) -> Vec<Record> {
-        let last: BTreeMap<_, _> =
-            self.log.iter().enumerate().map(|(at, it)| (&it.0, at)).collect();
+        let last: BTreeMap<_, _> = self
+            .log
+            .iter()
+            .enumerate()
+            .map(|(at, it)| (&it.0, at))
+            .collect();
         self.log
             .iter()
             .enumerate()
@@ -196,7 +237,11 @@ impl Bench {
 
     fn restart(&mut self) {
         self.ledger = Ledger::new(RETENTION_MS, self.number);
-        assert!(self.log.iter().all(|(key, value)| self.ledger.replay(key, value.as_deref())));
+        assert!(
+            self.log
+                .iter()
+                .all(|(key, value)| self.ledger.replay(key, value.as_deref()))
+        );
         self.ledger.finish_replay();
     }
 }
@@ -204,12 +249,18 @@ impl Bench {
 #[test]
 fn two_consents_pay_for_two_messages_and_a_cancelled_one_returns_its_credit() {
     let mut bench = Bench::new();
-    assert_eq!(bench.send(draft(ONCE, None, "0", 9)), Err(LedgerError::NoConsent));
+    assert_eq!(
+        bench.send(draft(ONCE, None, "0", 9)),
+        Err(LedgerError::NoConsent)
+    );
     assert!(bench.log.is_empty(), "a refusal must not create its user");
 
     (0..2).for_each(|_| bench.accept("u", ONCE, None));
     let [first, second] = ["1", "2"].map(|key| bench.send(draft(ONCE, Some(key), key, 9)).unwrap());
-    assert_eq!(bench.send(draft(ONCE, None, "3", 9)), Err(LedgerError::NoConsent));
+    assert_eq!(
+        bench.send(draft(ONCE, None, "3", 9)),
+        Err(LedgerError::NoConsent)
+    );
     assert_eq!(bench.send(draft(ONCE, Some("1"), "1", 9)), Ok(first));
 
     let mut other = draft(ONCE, None, "1", 9);
@@ -217,7 +268,10 @@ fn two_consents_pay_for_two_messages_and_a_cancelled_one_returns_its_credit() {
     assert_eq!(bench.send(other), Err(LedgerError::IdempotencyKeyReused));
 
     let cancel = |item: &str| {
-        UserOperation::Cancel(Cancellation { template: ONCE, item: Some(item.into()) })
+        UserOperation::Cancel(Cancellation {
+            template: ONCE,
+            item: Some(item.into()),
+        })
     };
     bench.ask("u", cancel("1")).unwrap();
     bench.pass(10);
@@ -225,7 +279,10 @@ fn two_consents_pay_for_two_messages_and_a_cancelled_one_returns_its_credit() {
         [first, second].map(|it| bench.message(it).state),
         [State::Unsent(..), State::Sent { .. }]
     ));
-    assert_eq!(bench.ask("u", cancel("2")).unwrap_err(), LedgerError::TooLate);
+    assert_eq!(
+        bench.ask("u", cancel("2")).unwrap_err(),
+        LedgerError::TooLate
+    );
     assert_eq!(bench.credits("u"), 1);
 }
 
@@ -233,18 +290,33 @@ fn two_consents_pay_for_two_messages_and_a_cancelled_one_returns_its_credit() {
 fn a_consent_to_an_item_pays_only_for_that_item_and_a_withdrawal_refunds_no_credit_of_its_own() {
     let mut bench = Bench::new();
     bench.accept("u", ONCE, Some("x"));
-    assert_eq!(bench.send(draft(ONCE, Some("y"), "0", 9)), Err(LedgerError::NoConsent));
+    assert_eq!(
+        bench.send(draft(ONCE, Some("y"), "0", 9)),
+        Err(LedgerError::NoConsent)
+    );
 
     bench.accept("u", ONCE, None);
     let ids = ["1", "2"].map(|key| bench.send(draft(ONCE, Some("x"), key, 9)).unwrap());
-    bench.ask("u", UserOperation::Withdraw(ONCE, Some("x".into()), Origin::User)).unwrap();
+    bench
+        .ask(
+            "u",
+            UserOperation::Withdraw(ONCE, Some("x".into()), Origin::User),
+        )
+        .unwrap();
     bench.pass(10);
     assert!(ids.iter().all(|it| matches!(
         bench.message(*it).state,
         State::Unsent(_, UnsentReason::Withdrawn(_))
     )));
     assert_eq!(
-        Vec::from_iter(bench.export("u").0.consents.into_iter().map(|it| (it.item, it.credits))),
+        Vec::from_iter(
+            bench
+                .export("u")
+                .0
+                .consents
+                .into_iter()
+                .map(|it| (it.item, it.credits))
+        ),
         [(None, Some(1))]
     );
 }
@@ -262,7 +334,11 @@ fn a_kept_rejection_binds_until_the_user_keeps_another_answer() {
         let Ok(Reply::Accepted(results)) = bench.ask("u", answer(ONCE, None, given)) else {
             panic!()
         };
-        assert_eq!((results[0], bench.credits("u")), (is_accepted, credits), "{given:?}");
+        assert_eq!(
+            (results[0], bench.credits("u")),
+            (is_accepted, credits),
+            "{given:?}"
+        );
     }
 }
 
@@ -270,9 +346,20 @@ fn a_kept_rejection_binds_until_the_user_keeps_another_answer() {
 fn consent_is_checked_again_when_a_message_falls_due() {
     type Obstacle = fn(&mut Bench);
     let cases: [(Obstacle, UnsentReason); 3] = [
-        (|it| drop(it.ask("u", UserOperation::SetEnabled(false))), UnsentReason::SwitchedOff),
         (
-            |it| it.put("once", Definition { banned: Some(true), ..Definition::default() }),
+            |it| drop(it.ask("u", UserOperation::SetEnabled(false))),
+            UnsentReason::SwitchedOff,
+        ),
+        (
+            |it| {
+                it.put(
+                    "once",
+                    Definition {
+                        banned: Some(true),
+                        ..Definition::default()
+                    },
+                )
+            },
             UnsentReason::Banned,
         ),
         (|it| it.now += 2 * DAY_MS, UnsentReason::Expired),
@@ -300,7 +387,10 @@ fn a_lost_attempt_is_repeated_unless_that_could_do_harm() {
         assert_eq!(bench.attempts(is_once).len(), 1);
 
         bench.restart();
-        assert!(bench.attempts(is_once).is_empty(), "the attempt may still run");
+        assert!(
+            bench.attempts(is_once).is_empty(),
+            "the attempt may still run"
+        );
         bench.pass(100);
         assert_eq!(bench.attempts(is_once).len(), usize::from(!is_once));
 
@@ -310,7 +400,10 @@ fn a_lost_attempt_is_repeated_unless_that_could_do_harm() {
             if is_once {
                 DeliveryProgress::Delivered
             } else {
-                DeliveryProgress::Trying { until: 201, is_at_most_once: is_once }
+                DeliveryProgress::Trying {
+                    until: 201,
+                    is_at_most_once: is_once,
+                }
             }
         );
     }
@@ -329,32 +422,60 @@ fn an_attempt_that_was_not_made_begins_again_and_only_its_own_report_says_so() {
         }
 
         assert!(
-            !matches!(bench.report(id, 7, Verdict::Untried), DeliveryProgress::Waiting(_)),
+            !matches!(
+                bench.report(id, 7, Verdict::Untried),
+                DeliveryProgress::Waiting(_)
+            ),
             "another leader's attempt"
         );
-        assert_eq!(bench.report(id, 1, Verdict::Untried), DeliveryProgress::Waiting(bench.now));
+        assert_eq!(
+            bench.report(id, 1, Verdict::Untried),
+            DeliveryProgress::Waiting(bench.now)
+        );
 
         bench.pass(1);
         let delivery = bench.attempts(true).remove(0).message.deliveries.remove(0);
         assert_eq!((delivery.attempts, delivery.failures), (1, 0));
-        assert_eq!(bench.report(id, 1, Verdict::Untried), delivery.progress, "a repeated report");
+        assert_eq!(
+            bench.report(id, 1, Verdict::Untried),
+            delivery.progress,
+            "a repeated report"
+        );
     }
 }
 
 #[test]
 fn a_user_gets_one_attempt_at_a_time_where_the_channel_asks_for_that() {
     let mut bench = Bench::new();
-    ["u", "v"].iter().for_each(|it| bench.accept(it, LONG, None));
-    ["1", "2"].iter().for_each(|key| _ = bench.scan(&Scan::Broadcast(draft(LONG, None, key, 0))));
+    ["u", "v"]
+        .iter()
+        .for_each(|it| bench.accept(it, LONG, None));
+    ["1", "2"]
+        .iter()
+        .for_each(|key| _ = bench.scan(&Scan::Broadcast(draft(LONG, None, key, 0))));
     let parcels = bench.attempts(true);
-    assert_eq!(Vec::from_iter(parcels.iter().map(|it| &*it.key)), ["a/u", "a/v"]);
-    assert_eq!(bench.report(parcels[0].id, 1, Verdict::NoConsent), DeliveryProgress::Failed);
-    assert!(bench.export("u").0.consents.is_empty());
-    assert_eq!(bench.attempts(true).len(), 1, "the other message is paid for");
-
-    bench.ask("u", UserOperation::Withdraw(LONG, None, Origin::Mail)).unwrap();
     assert_eq!(
-        bench.ask("u", UserOperation::Resend(parcels[0].id, "c".into())).unwrap_err(),
+        Vec::from_iter(parcels.iter().map(|it| &*it.key)),
+        ["a/u", "a/v"]
+    );
+    assert_eq!(
+        bench.report(parcels[0].id, 1, Verdict::NoConsent),
+        DeliveryProgress::Failed
+    );
+    assert!(bench.export("u").0.consents.is_empty());
+    assert_eq!(
+        bench.attempts(true).len(),
+        1,
+        "the other message is paid for"
+    );
+
+    bench
+        .ask("u", UserOperation::Withdraw(LONG, None, Origin::Mail))
+        .unwrap();
+    assert_eq!(
+        bench
+            .ask("u", UserOperation::Resend(parcels[0].id, "c".into()))
+            .unwrap_err(),
         LedgerError::NoConsent
     );
 }
@@ -370,17 +491,24 @@ fn retries_end_with_the_message_and_a_person_can_resend_it() {
         [DeliveryProgress::Waiting(2 * DAY_MS + 1); 2]
     );
     assert_eq!(
-        bench.ask("u", UserOperation::Resend(id, "c".into())).unwrap_err(),
+        bench
+            .ask("u", UserOperation::Resend(id, "c".into()))
+            .unwrap_err(),
         LedgerError::NoFailedDelivery
     );
 
     bench.pass(DAY_MS);
     assert_eq!(
-        (bench.message(id).deliveries[0].progress, bench.ledger.total_stats().failed_deliveries),
+        (
+            bench.message(id).deliveries[0].progress,
+            bench.ledger.total_stats().failed_deliveries
+        ),
         (DeliveryProgress::Expired, 1)
     );
 
-    bench.ask("u", UserOperation::Resend(id, "c".into())).unwrap();
+    bench
+        .ask("u", UserOperation::Resend(id, "c".into()))
+        .unwrap();
     assert_eq!(bench.attempts(false)[0].message.deliveries[0].attempts, 2);
 }
 
@@ -394,15 +522,34 @@ fn a_broadcast_takes_several_steps_and_its_repetition_reaches_only_newcomers() {
     let broadcast = Scan::Broadcast(draft(LONG, Some("x"), "1", 9));
     assert_eq!(
         bench.scan(&broadcast),
-        (MessageCounts { applied: count, ..MessageCounts::default() }, 3)
+        (
+            MessageCounts {
+                applied: count,
+                ..MessageCounts::default()
+            },
+            3
+        )
     );
     bench.accept("new", LONG, Some("x"));
     assert_eq!(
         bench.scan(&broadcast).0,
-        MessageCounts { applied: 1, already_sent: count, rejected: 0 }
+        MessageCounts {
+            applied: 1,
+            already_sent: count,
+            rejected: 0
+        }
     );
     assert_eq!(
-        bench.scan(&Scan::Cancel(Cancellation { template: LONG, item: None }, 7)).0.applied,
+        bench
+            .scan(&Scan::Cancel(
+                Cancellation {
+                    template: LONG,
+                    item: None
+                },
+                7
+            ))
+            .0
+            .applied,
         count + 1
     );
     assert_eq!(bench.ledger.total_stats().waiting, 0);
@@ -414,26 +561,39 @@ fn limits_refuse_what_grows_and_nothing_that_protects_a_user() {
     bench.accept("u", LONG, None);
     let send = |bench: &mut Bench, key: usize| {
         bench.send(NewMessage {
-            message: Message { deliveries: Vec::new(), ..draft(LONG, None, "", bench.now).message },
+            message: Message {
+                deliveries: Vec::new(),
+                ..draft(LONG, None, "", bench.now).message
+            },
             idempotency_key: key.to_string().into(),
         })
     };
 
     (0..MESSAGES_MAX).for_each(|key| _ = send(&mut bench, key).unwrap());
-    assert_eq!(send(&mut bench, MESSAGES_MAX), Err(LedgerError::TooManyMessages));
+    assert_eq!(
+        send(&mut bench, MESSAGES_MAX),
+        Err(LedgerError::TooManyMessages)
+    );
     bench.pass(DAY_MS);
     assert!(send(&mut bench, MESSAGES_MAX).is_ok());
 
     bench.bytes_max = 1;
-    assert_eq!(send(&mut bench, MESSAGES_MAX + 1), Err(LedgerError::MemoryFull));
     assert_eq!(
-        bench.ask("v", answer(LONG, None, (false, false))).unwrap_err(),
+        send(&mut bench, MESSAGES_MAX + 1),
+        Err(LedgerError::MemoryFull)
+    );
+    assert_eq!(
+        bench
+            .ask("v", answer(LONG, None, (false, false)))
+            .unwrap_err(),
         LedgerError::MemoryFull
     );
 
-    for ask in
-        [answer(LONG, None, (false, true)), UserOperation::SetEnabled(false), UserOperation::Erase]
-    {
+    for ask in [
+        answer(LONG, None, (false, true)),
+        UserOperation::SetEnabled(false),
+        UserOperation::Erase,
+    ] {
         bench.ask("u", ask).unwrap();
     }
     assert_eq!(
@@ -460,7 +620,15 @@ fn one_application_leaves_memory_for_others() {
             let ask = UserOperation::SetContact(Some("u@a.test".into()), None);
             bench
                 .ledger
-                .handle(&mut turn, Request::User { app, key, request_id: *user, operation: ask })
+                .handle(
+                    &mut turn,
+                    Request::User {
+                        app,
+                        key,
+                        request_id: *user,
+                        operation: ask,
+                    },
+                )
                 .is_ok()
         };
         (1..100_000).take_while(is_taken).count()
@@ -473,13 +641,21 @@ fn a_deleted_application_leaves_nothing_to_its_successor_or_in_the_log() {
     let mut bench = Bench::new();
     for user in ["u", "v"] {
         bench.accept(user, LONG, None);
-        bench.ask(user, UserOperation::SetContact(Some("u@a.test".into()), None)).unwrap();
+        bench
+            .ask(
+                user,
+                UserOperation::SetContact(Some("u@a.test".into()), None),
+            )
+            .unwrap();
     }
 
     bench.send(draft(LONG, None, "1", 0)).unwrap();
     bench.requested(&CatalogRequest::DeleteApp("a".into()));
     bench.put("once", Definition::default());
-    assert_eq!(bench.ask("u", UserOperation::Erase).unwrap_err(), LedgerError::Deleted);
+    assert_eq!(
+        bench.ask("u", UserOperation::Erase).unwrap_err(),
+        LedgerError::Deleted
+    );
 
     let mut read = |app| {
         bench.take(Request::User {
@@ -510,7 +686,9 @@ fn a_hasty_user_writes_nothing_more_but_can_still_say_no() {
     (1..CHANGES_PER_MINUTE_MAX).for_each(|_| bench.accept("u", ONCE, None));
     let written = bench.log.len();
     assert_eq!(
-        bench.ask("u", answer(ONCE, None, (true, false))).unwrap_err(),
+        bench
+            .ask("u", answer(ONCE, None, (true, false)))
+            .unwrap_err(),
         LedgerError::RateLimited
     );
 
@@ -524,7 +702,9 @@ fn a_hasty_user_writes_nothing_more_but_can_still_say_no() {
     };
 
     assert_eq!(
-        bench.ask("u", UserOperation::RecordAnswers(mixed)).unwrap_err(),
+        bench
+            .ask("u", UserOperation::RecordAnswers(mixed))
+            .unwrap_err(),
         LedgerError::RateLimited
     );
     assert_eq!(bench.credits("u"), 0);
@@ -544,7 +724,10 @@ fn the_history_keeps_the_proof_of_a_consent_that_stands() {
         bench.accept("u", ONCE, None);
     }
     let history = bench.export("u").1;
-    assert_eq!((history.len(), history[0].template.as_deref()), (HISTORY_MAX, Some("long")));
+    assert_eq!(
+        (history.len(), history[0].template.as_deref()),
+        (HISTORY_MAX, Some("long"))
+    );
 }
 
 #[test]
@@ -595,9 +778,15 @@ fn a_used_key_with_other_content_is_refused_in_answers_and_broadcasts() {
     let mut other = draft(LONG, None, "1", 9);
     bench.scan(&Scan::Broadcast(other.clone()));
     other.message.fingerprint = [1; 8];
-    let request =
-        Request::Scan { app: (APP, "a".into()), from: String::new(), scan: Scan::Broadcast(other) };
-    assert_eq!(bench.take(request).unwrap_err(), LedgerError::IdempotencyKeyReused);
+    let request = Request::Scan {
+        app: (APP, "a".into()),
+        from: String::new(),
+        scan: Scan::Broadcast(other),
+    };
+    assert_eq!(
+        bench.take(request).unwrap_err(),
+        LedgerError::IdempotencyKeyReused
+    );
 }
 
 #[test]
@@ -611,14 +800,21 @@ fn messages_outlast_the_end_of_a_dispute_about_the_time() {
             ..StepContext::new(bench.now, &bench.catalog, usize::MAX)
         };
         let ask = UserOperation::Send(draft(LONG, None, &due.to_string(), due));
-        let request =
-            Request::User { app: APP, key: user_key("a", "u"), request_id: number, operation: ask };
+        let request = Request::User {
+            app: APP,
+            key: user_key("a", "u"),
+            request_id: number,
+            operation: ask,
+        };
         bench.ledger.handle(&mut turn, request).unwrap();
     }
 
     bench.pass(doubt_ms);
     let states = Vec::from_iter(bench.export("u").2.into_values().map(|it| it.state));
-    assert!(matches!(states[..], [State::Sent { .. }, State::Sent { .. }]), "{states:?}");
+    assert!(
+        matches!(states[..], [State::Sent { .. }, State::Sent { .. }]),
+        "{states:?}"
+    );
 }
 
 #[test]
@@ -626,7 +822,12 @@ fn the_encoding_is_pinned() {
     let mut bench = Bench::new();
     bench.accept("u", ONCE, Some("x"));
     bench.send(draft(ONCE, Some("x"), "1", 0)).unwrap();
-    let hex = |bytes: &[u8]| bytes.iter().map(|it| format!("{it:02x}")).collect::<String>();
+    let hex = |bytes: &[u8]| {
+        bytes
+            .iter()
+            .map(|it| format!("{it:02x}"))
+            .collect::<String>()
+    };
     let records = Vec::from_iter(
         bench
             .log

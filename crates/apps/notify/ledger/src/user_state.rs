@@ -100,25 +100,45 @@ impl StoredMessage {
     pub fn new(id: MessageId, message: &Message, bytes: &[u8]) -> StoredMessage {
         let (time, stage) = match message.state {
             State::Waiting => (message.due, MessageStage::Waiting),
-            State::Sent { position, is_read, .. } => {
-                (position, if is_read { MessageStage::Read } else { MessageStage::Unread })
-            }
+            State::Sent {
+                position, is_read, ..
+            } => (
+                position,
+                if is_read {
+                    MessageStage::Read
+                } else {
+                    MessageStage::Unread
+                },
+            ),
             State::Unsent(time, _) => (time, MessageStage::Unsent),
         };
 
         let count_deliveries = |predicate: fn(DeliveryProgress) -> bool| {
-            message.deliveries.iter().filter(|delivery| predicate(delivery.progress)).count() as u8
+            message
+                .deliveries
+                .iter()
+                .filter(|delivery| predicate(delivery.progress))
+                .count() as u8
         };
         let open_count = count_deliveries(|progress| progress.due_ms().is_some());
         let given_up_count = count_deliveries(DeliveryProgress::is_given_up);
         let attempt_deadlines = || {
-            message.deliveries.iter().filter_map(|delivery| delivery.progress.attempt_deadline())
+            message
+                .deliveries
+                .iter()
+                .filter_map(|delivery| delivery.progress.attempt_deadline())
         };
         // How long after `time` the deliveries can stay unfinished: until the message expires, or a running attempt's lease ends.
-        let open_ms =
-            attempt_deadlines().fold(message.expires, i64::max).saturating_sub(time).max(0);
+        let open_ms = attempt_deadlines()
+            .fold(message.expires, i64::max)
+            .saturating_sub(time)
+            .max(0);
         let is_trying = attempt_deadlines().next().is_some();
-        let open_secs = open_ms.unsigned_abs().div_ceil(1000).try_into().unwrap_or(u32::MAX);
+        let open_secs = open_ms
+            .unsigned_abs()
+            .div_ceil(1000)
+            .try_into()
+            .unwrap_or(u32::MAX);
         StoredMessage {
             id,
             template: message.template,
@@ -138,8 +158,11 @@ impl StoredMessage {
 
     /// The channel and the due time of each open delivery. It decodes the message only if there is one.
     pub fn due_times(&self) -> impl Iterator<Item = (String, i64)> {
-        let deliveries =
-            if self.open_deliveries == 0 { Vec::new() } else { self.decode().deliveries };
+        let deliveries = if self.open_deliveries == 0 {
+            Vec::new()
+        } else {
+            self.decode().deliveries
+        };
         deliveries
             .into_iter()
             .filter_map(|delivery| Some((delivery.channel, delivery.progress.due_ms()?)))
@@ -154,7 +177,9 @@ impl StoredMessage {
         match self.stage {
             MessageStage::Waiting => self.time_ms,
             _ if self.open_deliveries == 0 => self.time_ms.saturating_add(retention_ms),
-            _ => self.time_ms.saturating_add(1000 * i64::from(self.open_secs)),
+            _ => self
+                .time_ms
+                .saturating_add(1000 * i64::from(self.open_secs)),
         }
     }
 }
@@ -188,7 +213,10 @@ impl UserState {
     }
 
     pub fn next_deadline(&self, retention_ms: i64) -> Option<i64> {
-        self.messages.iter().map(|stored| stored.next_deadline(retention_ms)).min()
+        self.messages
+            .iter()
+            .map(|stored| stored.next_deadline(retention_ms))
+            .min()
     }
 
     /// Counts the user's messages and deliveries, and estimates their memory. `key` is the user's key.
@@ -203,7 +231,11 @@ impl UserState {
         let bytes = USER_BYTES
             + part_bytes.iter().sum::<usize>()
             + INDEX_BYTES * self.consent_count as usize;
-        let mut stats = NotifyStats { users: 1, bytes, ..NotifyStats::default() };
+        let mut stats = NotifyStats {
+            users: 1,
+            bytes,
+            ..NotifyStats::default()
+        };
         for stored in &self.messages {
             if stored.stage == MessageStage::Waiting {
                 stats.waiting += 1;

@@ -27,8 +27,10 @@ impl Ledger {
         key: &str,
         change: impl FnOnce(&mut UserUpdate<'_, '_>) -> R,
     ) -> R {
-        let (key, user_state) =
-            self.users.remove_entry(key).unwrap_or_else(|| (key.into(), UserState::default()));
+        let (key, user_state) = self
+            .users
+            .remove_entry(key)
+            .unwrap_or_else(|| (key.into(), UserState::default()));
         let old_stats = user_state.stats(&key);
         let old_profile = user_state.decode_profile();
         step.users_visited += 1;
@@ -47,7 +49,12 @@ impl Ledger {
         update.process_due_messages();
         update.save_profile(&old_profile);
 
-        let UserUpdate { user_key: key, mut user_state, has_inbox_changed, .. } = update;
+        let UserUpdate {
+            user_key: key,
+            mut user_state,
+            has_inbox_changed,
+            ..
+        } = update;
         let deadline = user_state.next_deadline(self.retention_ms);
         if deadline != user_state.timer_ms {
             self.timers.reschedule(&key, user_state.timer_ms, deadline);
@@ -97,7 +104,10 @@ impl UserUpdate<'_, '_> {
                 let erased_users = (!self.user_state.is_empty()).into();
                 self.erase();
                 Ok(Reply::Counts(
-                    MessageCounts { applied: erased_users, ..MessageCounts::default() },
+                    MessageCounts {
+                        applied: erased_users,
+                        ..MessageCounts::default()
+                    },
                     None,
                 ))
             }
@@ -112,28 +122,50 @@ impl UserUpdate<'_, '_> {
     /// The id of the user's application, or 0 if a timer fires before this node has heard of it.
     pub fn app_id(&self) -> u32 {
         match self.profile.app {
-            0 => self.step.catalog.app(app_of(&self.user_key)).map_or(0, |app| app.id),
+            0 => self
+                .step
+                .catalog
+                .app(app_of(&self.user_key))
+                .map_or(0, |app| app.id),
             id => id,
         }
     }
 
     /// Fails if the memory for this partition's notifications is used up, or the application has its share of it. Without authentication there are no shares, and only the total counts.
     pub fn check_memory(&self) -> Result<(), LedgerError> {
-        let bytes_of_app =
-            || self.ledger.stats_by_app.get(app_of(&self.user_key)).map_or(0, |stats| stats.bytes);
-        let app_bytes = || if self.step.has_authentication { bytes_of_app() } else { 0 };
+        let bytes_of_app = || {
+            self.ledger
+                .stats_by_app
+                .get(app_of(&self.user_key))
+                .map_or(0, |stats| stats.bytes)
+        };
+        let app_bytes = || {
+            if self.step.has_authentication {
+                bytes_of_app()
+            } else {
+                0
+            }
+        };
         let has_capacity = share::fits_user_limit(
             (self.ledger.total_stats.bytes, self.step.bytes_max),
             // Ask for a single byte: the check is only whether any memory is left.
             1,
             app_bytes,
         );
-        if has_capacity { Ok(()) } else { Err(LedgerError::MemoryFull) }
+        if has_capacity {
+            Ok(())
+        } else {
+            Err(LedgerError::MemoryFull)
+        }
     }
 
     /// Checks the memory limit only if the user does not exist yet. This is for changes of a small, bounded size.
     pub fn check_memory_for_new_user(&self) -> Result<(), LedgerError> {
-        if self.user_state.is_empty() { self.check_memory() } else { Ok(()) }
+        if self.user_state.is_empty() {
+            self.check_memory()
+        } else {
+            Ok(())
+        }
     }
 
     pub fn message(&self, id: MessageId) -> Option<Message> {
@@ -157,7 +189,10 @@ impl UserUpdate<'_, '_> {
     pub fn store_message(&mut self, id: MessageId, message: &Message) {
         let bytes = encode(message);
         let stored_message = StoredMessage::new(id, message, &bytes);
-        let old = self.user_state.index_of(id).map(|index| &self.user_state.messages[index]);
+        let old = self
+            .user_state
+            .index_of(id)
+            .map(|index| &self.user_state.messages[index]);
         if old.is_some_and(|old| *old.bytes == *bytes) {
             return;
         }
@@ -177,7 +212,9 @@ impl UserUpdate<'_, '_> {
     /// Removes the user's messages that match `predicate`, with a tombstone for each.
     pub fn remove_messages(&mut self, predicate: impl Fn(&StoredMessage) -> bool) {
         for stored_message in Vec::from_iter(
-            self.user_state.messages.extract_if(.., |stored_message| predicate(stored_message)),
+            self.user_state
+                .messages
+                .extract_if(.., |stored_message| predicate(stored_message)),
         ) {
             self.has_inbox_changed |= stored_message.stage == MessageStage::Unread;
             self.ledger.dequeue(&self.user_key, &stored_message);
@@ -188,7 +225,9 @@ impl UserUpdate<'_, '_> {
 
     pub fn append_record(&mut self, part: RecordKind, value: Option<Vec<u8>>) {
         self.step.bytes_written += value.as_ref().map_or(0, Vec::len);
-        self.step.records.push((part.record_key(&self.user_key), value));
+        self.step
+            .records
+            .push((part.record_key(&self.user_key), value));
     }
 
     fn erase(&mut self) {
@@ -209,16 +248,23 @@ impl UserUpdate<'_, '_> {
             self.erase();
         }
         self.remove_messages(|stored_message| catalog.has_deleted(stored_message.template));
-        self.profile.consents.retain(|consent| !catalog.has_deleted(consent.template));
-        self.profile.saved_answers.retain(|&(template, _)| !catalog.has_deleted(template));
+        self.profile
+            .consents
+            .retain(|consent| !catalog.has_deleted(consent.template));
+        self.profile
+            .saved_answers
+            .retain(|&(template, _)| !catalog.has_deleted(template));
     }
 
     /// Stores the user's notification profile if it differs from `before`, and updates the index of users by consent.
     ///
     /// A user with no settings, history or messages gets a tombstone. Any other user keeps a profile, because that holds the application's id.
     fn save_profile(&mut self, before: &UserProfile) {
-        let is_blank =
-            self.profile == UserProfile { app: self.profile.app, ..UserProfile::default() };
+        let is_blank = self.profile
+            == UserProfile {
+                app: self.profile.app,
+                ..UserProfile::default()
+            };
         let is_gone =
             is_blank && self.user_state.history.is_empty() && self.user_state.messages.is_empty();
         // With the application id 0, the profile equals that of a user who does not exist.
@@ -228,18 +274,29 @@ impl UserUpdate<'_, '_> {
         }
 
         let lacks = |consents: &[Consent], one: &Consent| {
-            !consents.iter().any(|other| other.is_for(one.template, one.item.as_deref()))
+            !consents
+                .iter()
+                .any(|other| other.is_for(one.template, one.item.as_deref()))
         };
-        for consent in
-            before.consents.iter().filter(|consent| lacks(&self.profile.consents, consent))
+        for consent in before
+            .consents
+            .iter()
+            .filter(|consent| lacks(&self.profile.consents, consent))
         {
-            self.ledger.users_by_consent.remove(&(consent.index_hash(), self.user_key.clone()));
+            self.ledger
+                .users_by_consent
+                .remove(&(consent.index_hash(), self.user_key.clone()));
         }
 
-        for consent in
-            self.profile.consents.iter().filter(|consent| lacks(&before.consents, consent))
+        for consent in self
+            .profile
+            .consents
+            .iter()
+            .filter(|consent| lacks(&before.consents, consent))
         {
-            self.ledger.users_by_consent.insert((consent.index_hash(), self.user_key.clone()));
+            self.ledger
+                .users_by_consent
+                .insert((consent.index_hash(), self.user_key.clone()));
         }
 
         let bytes = (!is_gone).then(|| encode(&self.profile));

@@ -70,7 +70,10 @@ fn encode_result<T: Serialize>(outcome: NotifyResult<T>) -> Vec<u8> {
             Some(ErrorReason::TooLate) => "too_late: ",
             Some(ErrorReason::BadField(_) | ErrorReason::BadToken) | None => "",
         };
-        Error { message: format!("{code}{}", error.message), ..error }
+        Error {
+            message: format!("{code}{}", error.message),
+            ..error
+        }
     }))
 }
 
@@ -103,26 +106,34 @@ impl AdminRequest for NotifyRequest {
             }
             NotifyRequest::EndTokens(app) => encode_result(agent.revoke_user_tokens(&app).await),
             NotifyRequest::Import(app, user, prompted, key) => encode_result(
-                agent.import_consents(&app, &user, &prompted, bytes(key.as_ref())).await,
+                agent
+                    .import_consents(&app, &user, &prompted, bytes(key.as_ref()))
+                    .await,
             ),
             NotifyRequest::Send(app, sending, key) => {
                 encode_result(agent.send_notice(&app, &sending, bytes(key.as_ref())).await)
             }
-            NotifyRequest::Broadcast(app, sending, key) => {
-                encode_result(agent.broadcast_notice(&app, &sending, bytes(key.as_ref())).await)
-            }
+            NotifyRequest::Broadcast(app, sending, key) => encode_result(
+                agent
+                    .broadcast_notice(&app, &sending, bytes(key.as_ref()))
+                    .await,
+            ),
             NotifyRequest::Cancel(app, cancel) => {
                 encode_result(agent.cancel_notices(&app, cancel).await)
             }
-            NotifyRequest::Messages(app, filter, cursor) => {
-                encode_result(agent.list_notices(&app, filter, cursor.as_deref(), PAGE_SIZE).await)
-            }
+            NotifyRequest::Messages(app, filter, cursor) => encode_result(
+                agent
+                    .list_notices(&app, filter, cursor.as_deref(), PAGE_SIZE)
+                    .await,
+            ),
             NotifyRequest::Resend(app, user, id, channel) => {
                 encode_result(agent.resend_notice(&app, &user, &id, channel).await)
             }
-            NotifyRequest::Users(app, cursor) => {
-                encode_result(agent.list_notify_users(&app, cursor.as_deref(), PAGE_SIZE).await)
-            }
+            NotifyRequest::Users(app, cursor) => encode_result(
+                agent
+                    .list_notify_users(&app, cursor.as_deref(), PAGE_SIZE)
+                    .await,
+            ),
             NotifyRequest::Export(app, user) => encode_result(agent.export_user(&app, &user).await),
             NotifyRequest::Contact(app, user, contact) => {
                 encode_result(agent.set_contact(&app, &user, contact).await)

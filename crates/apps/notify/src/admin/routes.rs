@@ -95,19 +95,27 @@ struct Resending {
 }
 
 async fn apps(call: Call, (): ()) -> Result<Json<List<App>>> {
-    Ok(Json(List { items: notify_agent(&call).notify_apps().await? }))
+    Ok(Json(List {
+        items: notify_agent(&call).notify_apps().await?,
+    }))
 }
 
 async fn delete_app(call: Call, (): ()) -> Result<()> {
-    Ok(notify_agent(&call).delete_notify_app(call.path_param("app")).await?)
+    Ok(notify_agent(&call)
+        .delete_notify_app(call.path_param("app"))
+        .await?)
 }
 
 async fn channels(call: Call, (): ()) -> Result<Json<List<Channel>>> {
-    Ok(Json(List { items: notify_agent(&call).notify_channels(call.path_param("app"))? }))
+    Ok(Json(List {
+        items: notify_agent(&call).notify_channels(call.path_param("app"))?,
+    }))
 }
 
 async fn templates(call: Call, (): ()) -> Result<Json<List<Template>>> {
-    Ok(Json(List { items: notify_agent(&call).templates(call.path_param("app"))? }))
+    Ok(Json(List {
+        items: notify_agent(&call).templates(call.path_param("app"))?,
+    }))
 }
 
 /// Handles a request for one version of a notification template, by default the current one.
@@ -136,7 +144,11 @@ async fn put_template(
 ) -> Result<Json<Template>> {
     let app = call.path_param("app");
     let name = call.path_param("template");
-    Ok(Json(notify_agent(&call).put_template(app, name, definition, if_version).await?))
+    Ok(Json(
+        notify_agent(&call)
+            .put_template(app, name, definition, if_version)
+            .await?,
+    ))
 }
 
 async fn delete_template(call: Call, (): ()) -> Result<()> {
@@ -163,26 +175,47 @@ async fn token(call: Call, Json(request): Json<NewUserToken>) -> Result<Json<Tok
 }
 
 async fn end_tokens(call: Call, (): ()) -> Result<()> {
-    Ok(notify_agent(&call).revoke_user_tokens(call.path_param("app")).await?)
+    Ok(notify_agent(&call)
+        .revoke_user_tokens(call.path_param("app"))
+        .await?)
 }
 
 async fn send(call: Call, Json(sending): Json<Sending>) -> Result<(StatusCode, Message)> {
     let (message, is_new) = notify_agent(&call)
-        .send_notice(call.path_param("app"), &sending, idempotency_key_header(&call)?)
+        .send_notice(
+            call.path_param("app"),
+            &sending,
+            idempotency_key_header(&call)?,
+        )
         .await?;
-    Ok((if is_new { StatusCode::CREATED } else { StatusCode::OK }, message))
+    Ok((
+        if is_new {
+            StatusCode::CREATED
+        } else {
+            StatusCode::OK
+        },
+        message,
+    ))
 }
 
 async fn broadcast(call: Call, Json(sending): Json<Sending>) -> Result<Json<Broadcast>> {
     Ok(Json(
         notify_agent(&call)
-            .broadcast_notice(call.path_param("app"), &sending, idempotency_key_header(&call)?)
+            .broadcast_notice(
+                call.path_param("app"),
+                &sending,
+                idempotency_key_header(&call)?,
+            )
             .await?,
     ))
 }
 
 async fn cancel(call: Call, Json(request): Json<Cancel>) -> Result<Json<Cancelled>> {
-    Ok(Json(notify_agent(&call).cancel_notices(call.path_param("app"), request).await?))
+    Ok(Json(
+        notify_agent(&call)
+            .cancel_notices(call.path_param("app"), request)
+            .await?,
+    ))
 }
 
 /// Handles a request for a page of an application's notification messages, 100 by default.
@@ -200,7 +233,11 @@ async fn messages(call: Call, Query(query): Query<Messages>) -> Result<Json<Page
 async fn message(call: Call, (): ()) -> Result<Json<Message>> {
     Ok(Json(
         notify_agent(&call)
-            .notice(call.path_param("app"), call.path_param("user"), call.path_param("id"))
+            .notice(
+                call.path_param("app"),
+                call.path_param("user"),
+                call.path_param("id"),
+            )
             .await?,
     ))
 }
@@ -209,7 +246,11 @@ async fn message(call: Call, (): ()) -> Result<Json<Message>> {
 async fn cancel_one(call: Call, (): ()) -> Result<Json<Message>> {
     Ok(Json(
         notify_agent(&call)
-            .cancel_notice(call.path_param("app"), call.path_param("user"), call.path_param("id"))
+            .cancel_notice(
+                call.path_param("app"),
+                call.path_param("user"),
+                call.path_param("id"),
+            )
             .await?,
     ))
 }
@@ -243,12 +284,16 @@ async fn users(call: Call, Query(query): Query<Users>) -> Result<Json<Paged<Summ
 
 async fn export(call: Call, (): ()) -> Result<Json<Export>> {
     Ok(Json(
-        notify_agent(&call).export_user(call.path_param("app"), call.path_param("user")).await?,
+        notify_agent(&call)
+            .export_user(call.path_param("app"), call.path_param("user"))
+            .await?,
     ))
 }
 
 async fn erase(call: Call, (): ()) -> Result<()> {
-    notify_agent(&call).erase_user(call.path_param("app"), call.path_param("user")).await?;
+    notify_agent(&call)
+        .erase_user(call.path_param("app"), call.path_param("user"))
+        .await?;
     Ok(())
 }
 
@@ -279,7 +324,11 @@ impl From<NotifyError> for Error {
         let code = match reason {
             None => error.code,
             Some(ErrorReason::BadField(field)) => {
-                return Error { code: Code::BadField, field: Some(field), ..error };
+                return Error {
+                    code: Code::BadField,
+                    field: Some(field),
+                    ..error
+                };
             }
             Some(ErrorReason::NoConsent) => Code::NoConsent,
             Some(ErrorReason::SwitchedOff) => Code::SwitchedOff,

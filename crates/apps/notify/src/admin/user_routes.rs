@@ -121,15 +121,25 @@ async fn prompt(call: Call, Query(Offered { templates }): Query<Offered>) -> Res
 }
 
 async fn answer(call: Call, Json(prompted): Json<Prompted>) -> Result<Json<Results>> {
-    Ok(Json(subscriber(&call)?.record_answers(&prompted, idempotency_key_header(&call)?).await?))
+    Ok(Json(
+        subscriber(&call)?
+            .record_answers(&prompted, idempotency_key_header(&call)?)
+            .await?,
+    ))
 }
 
 async fn withdraw(call: Call, Query(Item { item }): Query<Item>) -> Result<Json<Cancelled>> {
-    Ok(Json(subscriber(&call)?.withdraw(call.path_param("template"), item).await?))
+    Ok(Json(
+        subscriber(&call)?
+            .withdraw(call.path_param("template"), item)
+            .await?,
+    ))
 }
 
 async fn forget(call: Call, (): ()) -> Result<()> {
-    Ok(subscriber(&call)?.forget_saved_answer(call.path_param("template")).await?)
+    Ok(subscriber(&call)?
+        .forget_saved_answer(call.path_param("template"))
+        .await?)
 }
 
 async fn cancel(call: Call, (): ()) -> Result<()> {
@@ -137,7 +147,11 @@ async fn cancel(call: Call, (): ()) -> Result<()> {
 }
 
 async fn list(call: Call, Query(query): Query<InboxQuery>) -> Result<Json<Inbox>> {
-    Ok(Json(subscriber(&call)?.inbox(query.before, page_limit(query.limit, 20)?).await?))
+    Ok(Json(
+        subscriber(&call)?
+            .inbox(query.before, page_limit(query.limit, 20)?)
+            .await?,
+    ))
 }
 
 /// Handles an end user's request to mark notifications as read, by their `ids` or up to the inbox position `until`. Returns the new unread count.
@@ -148,7 +162,9 @@ async fn mark_read(
     // Without `until`, a list of ids marks only those, and an empty request marks all.
     let until = until.unwrap_or(if ids.is_some() { i64::MIN } else { i64::MAX });
     Ok(Json(UnreadCount {
-        unread: subscriber(&call)?.mark_read(&ids.unwrap_or_default(), until).await?,
+        unread: subscriber(&call)?
+            .mark_read(&ids.unwrap_or_default(), until)
+            .await?,
     }))
 }
 
@@ -223,29 +239,38 @@ async fn unsubscribe(call: Call, (): ()) -> Result<Response> {
         .unsubscribe(call.path_param("token"))
         .await
         .map_err(Error::from);
-    Ok(html_page(
-        title
-            .map(|title| format!("<p>You have unsubscribed from {}.</p>", describe_notices(title))),
-    ))
+    Ok(html_page(title.map(|title| {
+        format!(
+            "<p>You have unsubscribed from {}.</p>",
+            describe_notices(title)
+        )
+    })))
 }
 
 /// Names the notices with this title for the unsubscribe page, as escaped HTML.
 fn describe_notices(title: Option<String>) -> String {
-    let escaped =
-        |text: String| text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
-    title.map_or("these notices".to_owned(), |title| format!("the notices “{}”", escaped(title)))
+    let escaped = |text: String| {
+        text.replace('&', "&amp;")
+            .replace('<', "&lt;")
+            .replace('>', "&gt;")
+    };
+    title.map_or("these notices".to_owned(), |title| {
+        format!("the notices “{}”", escaped(title))
+    })
 }
 
 /// Wraps `content` in the HTML page for unsubscribing. An error becomes a page too, because a person reads it.
 fn html_page(content: Result<String>) -> Response {
     let (status, content) = match content {
         Ok(content) => (axum::http::StatusCode::OK, content),
-        Err(error) if error.code == Code::LoginFailed => {
-            (Code::NotFound.status(), "<p>This link is not valid.</p>".to_owned())
-        }
-        Err(error) => {
-            (error.code.status(), "<p>That has not worked. Please try again later.</p>".to_owned())
-        }
+        Err(error) if error.code == Code::LoginFailed => (
+            Code::NotFound.status(),
+            "<p>This link is not valid.</p>".to_owned(),
+        ),
+        Err(error) => (
+            error.code.status(),
+            "<p>That has not worked. Please try again later.</p>".to_owned(),
+        ),
     };
 
     let head = r#"<!doctype html><html lang="en"><meta charset="utf-8"><meta name="viewport" content="width=device-width"><title>Unsubscribe</title>"#;
@@ -275,7 +300,10 @@ fn authenticate(call: &mut Call) -> Result<()> {
 }
 
 fn subscriber(call: &Call) -> Result<&Subscriber> {
-    call.head.extensions.get().ok_or_else(|| internal("the route asks for no token"))
+    call.head
+        .extensions
+        .get()
+        .ok_or_else(|| internal("the route asks for no token"))
 }
 
 /// Returns the node's shared counter of the HTTP connections that stream notifications, and creates it on first use. Its limit is `notify.max.streams`.
@@ -292,7 +320,10 @@ fn stream_counts(app: &AppState) -> Arc<ConnectionCounter> {
         let streams_max = (config.notify.streams_max, "notify.max.streams");
         let limits = ConnectionLimits::capped_by_open_files(&config, streams_max, open_files_max);
         // No lower limit for each address: behind a proxy, all end users have the same one.
-        ConnectionLimits { per_ip: limits.total, ..limits }
+        ConnectionLimits {
+            per_ip: limits.total,
+            ..limits
+        }
     };
     app.gateway
         .extension_or_init(|| Streams(ConnectionCounter::new("http", limits, Some(&STREAMS))))

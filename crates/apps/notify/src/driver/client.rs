@@ -65,7 +65,11 @@ pub(crate) struct AppUser {
 impl AppUser {
     pub fn new(app: Arc<App>, user: &str) -> NotifyResult<AppUser> {
         check_id("The user's id", user)?;
-        Ok(AppUser { key: ledger::user_key(&app.name, user), user: user.to_owned(), app })
+        Ok(AppUser {
+            key: ledger::user_key(&app.name, user),
+            user: user.to_owned(),
+            app,
+        })
     }
 }
 
@@ -96,7 +100,10 @@ impl LedgerClient {
     }
 
     pub(crate) fn template(&self, app: &str, name: &str) -> NotifyResult<Arc<Template>> {
-        self.catalog().template(app, name).cloned().ok_or_else(|| not_found("template", name))
+        self.catalog()
+            .template(app, name)
+            .cloned()
+            .ok_or_else(|| not_found("template", name))
     }
 
     pub(crate) fn random(&self) -> u64 {
@@ -148,7 +155,8 @@ impl LedgerClient {
         app_user: &AppUser,
         operation: UserOperation,
     ) -> NotifyResult<Reply> {
-        self.call_user_with_id(app_user.app.id, &app_user.key, self.random(), operation).await
+        self.call_user_with_id(app_user.app.id, &app_user.key, self.random(), operation)
+            .await
     }
 
     /// Sends an operation on an end user's notifications to the leader of that user's partition. `key` is `APPLICATION/USER`, and `app` the application's id. A retry must have the same `request_id`, so that it is applied once.
@@ -161,7 +169,12 @@ impl LedgerClient {
     ) -> NotifyResult<Reply> {
         self.call_partition(
             self.partition_of(key)?,
-            Request::User { app, key: key.to_owned(), request_id, operation },
+            Request::User {
+                app,
+                key: key.to_owned(),
+                request_id,
+                operation,
+            },
         )
         .await
     }
@@ -176,7 +189,11 @@ impl LedgerClient {
     ) -> NotifyResult<Reply> {
         self.call_partition(
             partition,
-            Request::Scan { app: (app.id, app.name.clone()), from, scan },
+            Request::Scan {
+                app: (app.id, app.name.clone()),
+                from,
+                scan,
+            },
         )
         .await
     }

@@ -15,19 +15,24 @@ impl Inspect for NotifyBacklogs {
         _: bool,
     ) -> BoxFuture<'a, Vec<ReaderBacklog>> {
         let mut backlogs = Vec::new();
-        inspector.internal_client.drivers.for_each_machine(|HostedLedger { ledger, .. }| {
-            let mut add = |name: &str, waiting: usize, delayed: usize| {
-                let mut entry =
-                    ReaderBacklog::new("notices", name, None, RequiredPermission::Cluster);
-                entry.backlog.waiting = waiting.try_into().ok();
-                entry.backlog.delayed = delayed.try_into().unwrap_or(i64::MAX);
-                backlogs.push(entry);
-            };
-            ledger.backlogs().for_each(|(channel, unfinished)| add(channel, unfinished, 0));
-            if let scheduled @ 1.. = ledger.total_stats().waiting {
-                add("(scheduled)", 0, scheduled);
-            }
-        });
+        inspector
+            .internal_client
+            .drivers
+            .for_each_machine(|HostedLedger { ledger, .. }| {
+                let mut add = |name: &str, waiting: usize, delayed: usize| {
+                    let mut entry =
+                        ReaderBacklog::new("notices", name, None, RequiredPermission::Cluster);
+                    entry.backlog.waiting = waiting.try_into().ok();
+                    entry.backlog.delayed = delayed.try_into().unwrap_or(i64::MAX);
+                    backlogs.push(entry);
+                };
+                ledger
+                    .backlogs()
+                    .for_each(|(channel, unfinished)| add(channel, unfinished, 0));
+                if let scheduled @ 1.. = ledger.total_stats().waiting {
+                    add("(scheduled)", 0, scheduled);
+                }
+            });
         Box::pin(async { backlogs })
     }
 }

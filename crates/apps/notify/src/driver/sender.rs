@@ -63,8 +63,9 @@ pub(crate) async fn warn_about_stuck_deliveries(client: Arc<LedgerClient>) {
         let mut full_partitions = 0;
         client.ledgers.for_each_ledger(|ledger, bytes_max| {
             full_partitions += usize::from(ledger.total_stats().bytes >= bytes_max);
-            for (channel, count) in
-                ledger.backlogs().filter(|(channel, _)| client.channels.get(channel).is_none())
+            for (channel, count) in ledger
+                .backlogs()
+                .filter(|(channel, _)| client.channels.get(channel).is_none())
             {
                 *stranded.entry(channel.to_owned()).or_default() += count;
             }
@@ -122,12 +123,14 @@ pub(crate) async fn run_sender(client: Arc<LedgerClient>, channel: Arc<Channel>)
                 break;
             }
 
-            let (attempts, commit) =
-                match ledgers.handle(*partition, Request::BeginAttempts(options)).await {
-                    Ok(Ok(Reply::Attempts(attempts))) => (attempts, Commit::Confirmed),
-                    Ok(Ok(Reply::UncommittedAttempts(attempts))) => (attempts, Commit::Unconfirmed),
-                    _ => continue,
-                };
+            let (attempts, commit) = match ledgers
+                .handle(*partition, Request::BeginAttempts(options))
+                .await
+            {
+                Ok(Ok(Reply::Attempts(attempts))) => (attempts, Commit::Confirmed),
+                Ok(Ok(Reply::UncommittedAttempts(attempts))) => (attempts, Commit::Unconfirmed),
+                _ => continue,
+            };
 
             for recorded in attempts {
                 let attempt = deliver(client.clone(), channel.clone(), recorded, commit);
@@ -155,8 +158,11 @@ async fn deliver(
     attempt: DeliveryAttempt,
     commit: Commit,
 ) {
-    let Some(delivery) =
-        attempt.message.deliveries.iter().find(|delivery| delivery.channel == channel.name)
+    let Some(delivery) = attempt
+        .message
+        .deliveries
+        .iter()
+        .find(|delivery| delivery.channel == channel.name)
     else {
         return;
     };
@@ -174,10 +180,14 @@ async fn deliver(
 
     let (verdict, result) = match render_notice(&client, &attempt) {
         _ if commit == Commit::Unconfirmed => (Verdict::Untried, String::new()),
-        None => (retry(None), "This node does not know the template.".to_owned()),
-        Some(notice) if !channel.allows_app(&notice.app) => {
-            (Verdict::Failed, "The channel does not serve the application.".to_owned())
-        }
+        None => (
+            retry(None),
+            "This node does not know the template.".to_owned(),
+        ),
+        Some(notice) if !channel.allows_app(&notice.app) => (
+            Verdict::Failed,
+            "The channel does not serve the application.".to_owned(),
+        ),
         Some(notice) => {
             let outcome = Box::pin(channel.attempt(&notice)).await;
             let verdict = match outcome.verdict {
@@ -221,13 +231,20 @@ async fn deliver(
 /// Renders the notification that a delivery attempt hands to its channel. `None` if this node does not know its template or application, or if the message has not reached the user's inbox.
 fn render_notice(
     client: &LedgerClient,
-    DeliveryAttempt { app, key, contact, id, message }: &DeliveryAttempt,
+    DeliveryAttempt {
+        app,
+        key,
+        contact,
+        id,
+        message,
+    }: &DeliveryAttempt,
 ) -> Option<Notice> {
     let catalog = client.catalog();
     let user = user_id_of(key);
     let (template, definition) = template_of(&catalog, message).ok()??;
-    let app =
-        catalog.app(&catalog.by_id(message.template)?.app).filter(|current| current.id == *app)?;
+    let app = catalog
+        .app(&catalog.by_id(message.template)?.app)
+        .filter(|current| current.id == *app)?;
     let (State::Sent { position, .. }, rendered) =
         (message.state, definition.render(&message.values))
     else {
@@ -251,13 +268,19 @@ fn render_notice(
         item: message.item.clone(),
         title: rendered.title,
         text: rendered.text,
-        data: rendered.fields.into_iter().map(|field| (field.name, field.value)).collect(),
+        data: rendered
+            .fields
+            .into_iter()
+            .map(|field| (field.name, field.value))
+            .collect(),
         page: message.page.clone(),
         // A message's position in the inbox is the time at which it was sent.
         sent_ms: position,
         email: contact.0.clone(),
         openid: contact.1.clone(),
-        wechat_id: if has_same_fields { latest } else { definition }.wechat_id.clone(),
+        wechat_id: if has_same_fields { latest } else { definition }
+            .wechat_id
+            .clone(),
         unsubscribe_token: tokens::sign(app, user, Grant::Unsubscribe(message.template)),
     })
 }

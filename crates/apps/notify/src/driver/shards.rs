@@ -55,7 +55,10 @@ impl Ledgers {
             // Ledgers start no background tasks, so nobody receives from this channel.
             mpsc::unbounded_channel().0,
         );
-        Ledgers { coordinator: Arc::new(coordinator), change_signal }
+        Ledgers {
+            coordinator: Arc::new(coordinator),
+            change_signal,
+        }
     }
 
     /// Handles a request in the ledger of a partition, if this node leads it.
@@ -110,8 +113,11 @@ fn unavailable_message(cause: ShardError) -> &'static str {
 
 impl HostedLedger {
     fn bytes_max(&self) -> usize {
-        let partitions =
-            self.node.image().topic(NOTIFY_TOPIC).map_or(1, |topic| topic.partitions.len().max(1));
+        let partitions = self
+            .node
+            .image()
+            .topic(NOTIFY_TOPIC)
+            .map_or(1, |topic| topic.partitions.len().max(1));
         self.node.config().notify.state_bytes_max / partitions
     }
 
@@ -134,8 +140,11 @@ impl HostedLedger {
             .map(|ms| now + Duration::from_millis(ms.unsigned_abs()));
 
         // After a request, keep an earlier tick that is scheduled already. Otherwise a stream of requests would postpone it forever.
-        self.next_tick =
-            if replies.is_empty() { due } else { due.into_iter().chain(self.next_tick).min() };
+        self.next_tick = if replies.is_empty() {
+            due
+        } else {
+            due.into_iter().chain(self.next_tick).min()
+        };
         if context.wakes_watchers {
             self.change_signal.send_replace(());
         }
@@ -163,8 +172,17 @@ impl Machine for HostedLedger {
     type Task = ();
 
     fn create((node, change_signal): Self::Config) -> HostedLedger {
-        let ledger = Ledger::new(node.config().notify.retention_ms, node.env.random.next_u64());
-        HostedLedger { node, change_signal, ledger, next_tick: None, unreadable_records: 0 }
+        let ledger = Ledger::new(
+            node.config().notify.retention_ms,
+            node.env.random.next_u64(),
+        );
+        HostedLedger {
+            node,
+            change_signal,
+            ledger,
+            next_tick: None,
+            unreadable_records: 0,
+        }
     }
 
     fn replay(&mut self, key: &[u8], value: Option<&[u8]>, _: Option<ProducerId>) {
@@ -223,14 +241,20 @@ impl Machine for HostedLedger {
     fn has_capacity(partition: &Arc<Partition>, request: Option<&Request>) -> bool {
         let for_client = match request {
             // It writes only tombstones, which a full disk takes.
-            Some(Request::User { operation: UserOperation::Erase, .. }) => return true,
+            Some(Request::User {
+                operation: UserOperation::Erase,
+                ..
+            }) => return true,
             Some(Request::User { operation, .. }) => match operation {
                 UserOperation::RecordAnswers(answers) => {
                     // Each pair is a notification template, and whether the user accepts it. An answer with a rejection must get through.
                     answers.templates.iter().all(|&(_, accepts)| accepts)
                 }
                 operation => {
-                    matches!(operation, UserOperation::Send(_) | UserOperation::SetContact(..))
+                    matches!(
+                        operation,
+                        UserOperation::Send(_) | UserOperation::SetContact(..)
+                    )
                 }
             },
             Some(Request::Scan { scan, .. }) => matches!(scan, Scan::Broadcast(_)),

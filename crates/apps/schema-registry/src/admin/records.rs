@@ -53,7 +53,10 @@ impl SchemaDecoder {
         {
             let mut cache = self.cache.lock();
             if now >= cache.expires_at || cache.bytes > SCHEMAS_BYTES_MAX {
-                *cache = SchemaCache { expires_at: now + CACHE_TTL, ..SchemaCache::default() };
+                *cache = SchemaCache {
+                    expires_at: now + CACHE_TTL,
+                    ..SchemaCache::default()
+                };
             }
             match cache.schemas.get(&schema_id) {
                 Some(schema) => return schema.clone(),
@@ -65,11 +68,13 @@ impl SchemaDecoder {
 
         let (sender, response) = tokio::sync::oneshot::channel();
         let agent = self.agent.clone();
-        self.runtime.spawn(async move { drop(sender.send(agent.schema_by_id(schema_id).await)) });
+        self.runtime
+            .spawn(async move { drop(sender.send(agent.schema_by_id(schema_id).await)) });
         let response = response.blocking_recv().ok()?;
         let mut cache = self.cache.lock();
-        cache.is_registry_down =
-            response.as_ref().is_err_and(|error| error.error_code.status() >= 500);
+        cache.is_registry_down = response
+            .as_ref()
+            .is_err_and(|error| error.error_code.status() >= 500);
 
         let schema = response.ok().flatten().map(Arc::new);
         // Each entry counts a fixed overhead, so that unknown ids fill the cache too.
@@ -83,17 +88,24 @@ impl Decoder for SchemaDecoder {
     /// Decodes a record's key and value to JSON, each with the schema that its prefix or its header names. A part is `None` if it is null, or its schema is not available.
     fn decode(&self, (key, value, headers): RecordParts<'_>) -> DecodedRecord {
         let decode_part = |side: RecordSide, bytes: Option<&[u8]>| {
-            let header =
-                headers.iter().rfind(|&&(name, _)| name == side.schema_id_header().as_bytes());
+            let header = headers
+                .iter()
+                .rfind(|&&(name, _)| name == side.schema_id_header().as_bytes());
             let (schema_id, payload) =
                 SchemaId::from_record(bytes?, header.and_then(|&(_, value)| value))?;
             let parsed = self.schema(schema_id)?;
-            let json = parsed.schema.decode_to_text(&payload).map_err(|error| error.to_string());
+            let json = parsed
+                .schema
+                .decode_to_text(&payload)
+                .map_err(|error| error.to_string());
             let json = json.and_then(|json| match json.get().len() {
                 ..=DECODED_BYTES_MAX => Ok(json),
                 _ => Err(format!("its JSON has more than {DECODED_BYTES_MAX} bytes")),
             });
-            Some(DecodedPayload { schema_id: parsed.id, json })
+            Some(DecodedPayload {
+                schema_id: parsed.id,
+                json,
+            })
         };
         DecodedRecord {
             key: decode_part(RecordSide::Key, key),
@@ -108,8 +120,18 @@ pub(super) async fn encode(
     mut records: Vec<RecordInput>,
     choices: KeyValueSchemas,
 ) -> Result<Vec<RecordInput>> {
-    for (side, choice) in [RecordSide::Key, RecordSide::Value].into_iter().zip(choices) {
-        let Some(SchemaChoice { subject, version, message }) = choice else { continue };
+    for (side, choice) in [RecordSide::Key, RecordSide::Value]
+        .into_iter()
+        .zip(choices)
+    {
+        let Some(SchemaChoice {
+            subject,
+            version,
+            message,
+        }) = choice
+        else {
+            continue;
+        };
         let subject = subject.unwrap_or_else(|| side.subject(call.path_param("topic")));
         let parsed = RegistryAgent::new(call.agent.clone())
             .schema_by_version(
@@ -156,8 +178,9 @@ pub(super) async fn encode(
                 *part = Some(SchemaId::Id(parsed.id).prepend_to(&payload));
                 // Consumers would prefer an old schema id in a header to the new one.
                 let old_headers = std::mem::take(&mut record.headers);
-                for (name, value) in
-                    old_headers.iter().filter(|&(name, _)| name != side.schema_id_header())
+                for (name, value) in old_headers
+                    .iter()
+                    .filter(|&(name, _)| name != side.schema_id_header())
                 {
                     record.headers.push(name, value).map_err(invalid)?;
                 }
@@ -169,7 +192,12 @@ pub(super) async fn encode(
     Ok(records)
 }
 
-fn to_http_error(SchemaRegistryError { error_code, message }: SchemaRegistryError) -> Error {
+fn to_http_error(
+    SchemaRegistryError {
+        error_code,
+        message,
+    }: SchemaRegistryError,
+) -> Error {
     use http::error::Code::{Denied, Invalid, NotFound, Unavailable};
     let code = match error_code.status() {
         403 => Denied,

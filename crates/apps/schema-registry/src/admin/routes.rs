@@ -100,7 +100,12 @@ fn check_compatibility(request: &Request<'_>) -> Result<RouteAction> {
     let submission = request.submission()?;
     let normalize = request.flag("normalize");
     Ok(RouteAction::Call(
-        RegistryCall::Check { subject, submission, normalize, against },
+        RegistryCall::Check {
+            subject,
+            submission,
+            normalize,
+            against,
+        },
         |request, result| {
             if request.flag("verbose") {
                 result
@@ -144,20 +149,30 @@ fn set_config(request: &Request<'_>) -> Result<RouteAction> {
         }
     }
 
-    RegistryErrorCode::BAD_LEVEL
-        .ensure(config != Config::default(), "The body has neither compatibility nor normalize.")?;
+    RegistryErrorCode::BAD_LEVEL.ensure(
+        config != Config::default(),
+        "The body has neither compatibility nor normalize.",
+    )?;
     Ok(RouteAction::Call(
-        RegistryCall::SetConfig { subject: request.optional_subject(), config },
+        RegistryCall::SetConfig {
+            subject: request.optional_subject(),
+            config,
+        },
         |_, config| {
             // The response to a PUT says `compatibility`, where the stored config says `compatibilityLevel`.
             let fields = config.as_object().into_iter().flatten();
-            fields.map(|(name, value)| (name.trim_end_matches("Level"), value.clone())).collect()
+            fields
+                .map(|(name, value)| (name.trim_end_matches("Level"), value.clone()))
+                .collect()
         },
     ))
 }
 
 fn set_mode(request: &Request<'_>) -> Result<RouteAction> {
-    let mode = request.json::<Value>()?["mode"].as_str().unwrap_or_default().parse()?;
+    let mode = request.json::<Value>()?["mode"]
+        .as_str()
+        .unwrap_or_default()
+        .parse()?;
     plain_call(RegistryCall::SetMode {
         subject: request.optional_subject(),
         mode,
@@ -174,11 +189,17 @@ fn paginate(request: &Request<'_>, list: Value) -> Value {
     let (Page { offset, limit }, Value::Array(items)) = (request.page(), list) else {
         return json!([]);
     };
-    items.into_iter().skip(offset).take(limit.unwrap_or(usize::MAX)).collect()
+    items
+        .into_iter()
+        .skip(offset)
+        .take(limit.unwrap_or(usize::MAX))
+        .collect()
 }
 
 fn subject_names(request: &Request<'_>, uses: Value) -> Value {
-    let Value::Array(uses) = uses else { return uses };
+    let Value::Array(uses) = uses else {
+        return uses;
+    };
     let mut names = Vec::from_iter(uses.into_iter().map(|mut entry| entry["subject"].take()));
     names.dedup();
     paginate(request, names.into())
@@ -186,7 +207,10 @@ fn subject_names(request: &Request<'_>, uses: Value) -> Value {
 
 impl Request<'_> {
     fn parameter(&self, name: &str) -> &str {
-        self.parameters.iter().rfind(|(key, _)| key == name).map_or("", |(_, value)| value)
+        self.parameters
+            .iter()
+            .rfind(|(key, _)| key == name)
+            .map_or("", |(_, value)| value)
     }
 
     /// The parameters `key` and `value`, in pairs.
@@ -205,7 +229,10 @@ impl Request<'_> {
     }
 
     fn deletion_filter(&self) -> DeletedFilter {
-        match (self.flag("deletedOnly") || self.flag("deleted_only"), self.flag("deleted")) {
+        match (
+            self.flag("deletedOnly") || self.flag("deleted_only"),
+            self.flag("deleted"),
+        ) {
             (true, _) => DeletedFilter::Deleted,
             (false, true) => DeletedFilter::All,
             (false, false) => DeletedFilter::Live,
@@ -214,8 +241,15 @@ impl Request<'_> {
 
     /// The parameters `offset` and `limit`. A limit of -1 means no limit.
     fn page(&self) -> Page {
-        let limit = self.parameter("limit").parse().ok().filter(|limit| *limit > 0);
-        Page { offset: self.parameter("offset").parse().unwrap_or(0), limit }
+        let limit = self
+            .parameter("limit")
+            .parse()
+            .ok()
+            .filter(|limit| *limit > 0);
+        Page {
+            offset: self.parameter("offset").parse().unwrap_or(0),
+            limit,
+        }
     }
 
     /// The parameter `subjectPrefix`, without `:*:`, which stands for all contexts.
@@ -250,9 +284,14 @@ impl Request<'_> {
     }
 
     fn json<T: DeserializeOwned>(&self) -> Result<T> {
-        let body = self.body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&self.body);
-        BAD_REQUEST
-            .ensure(body.trim_ascii_start().starts_with(b"{"), "The body must be a JSON object.")?;
+        let body = self
+            .body
+            .strip_prefix("\u{feff}".as_bytes())
+            .unwrap_or(&self.body);
+        BAD_REQUEST.ensure(
+            body.trim_ascii_start().starts_with(b"{"),
+            "The body must be a JSON object.",
+        )?;
         serde_json::from_slice(body).map_err(|error| {
             BAD_REQUEST.with_message(format_args!("The body is invalid: {error}."))
         })
@@ -301,7 +340,11 @@ fn in_default_context(subject: &str) -> String {
 
 /// Serves one request of Confluent's schema registry API. A string result is a schema's text, and is sent as it is.
 async fn handle(call: Call, body: Bytes, parser: RouteParser) -> http::error::Result<Response> {
-    let request = Request { call: &call, parameters: parse_query(&call.head)?, body };
+    let request = Request {
+        call: &call,
+        parameters: parse_query(&call.head)?,
+        body,
+    };
     Ok(match request.execute(parser).await {
         Ok(Value::String(text)) => http::response::response_with_type(MEDIA_TYPE, text.into()),
         Ok(result) => respond(StatusCode::OK, &result),
@@ -338,7 +381,10 @@ pub struct RegistryApi;
 
 impl SchemaRegistry for RegistryApi {
     fn error_formatter(&self, path: &str) -> Option<fn(Error) -> Response> {
-        PATH_PREFIXES.iter().any(|prefix| path.starts_with(prefix)).then_some(router_error_response)
+        PATH_PREFIXES
+            .iter()
+            .any(|prefix| path.starts_with(prefix))
+            .then_some(router_error_response)
     }
 
     fn decoder(&self, agent: &Agent) -> Box<dyn Decoder> {
@@ -359,23 +405,26 @@ impl SchemaRegistry for RegistryApi {
 #[must_use]
 pub fn routes() -> Vec<Route> {
     let all_spellings = |&(line, parser): &(&str, RouteParser)| {
-        [(PATH_PREFIXES[0], ""), (PATH_PREFIXES[0], "/"), (PATH_PREFIXES[1], "")].map(
-            |(prefix, suffix)| {
-                // A line is like `GET /subjects`, so the prefix goes after the space.
-                let line = line.replacen(' ', &format!(" {prefix}"), 1) + suffix;
-                let handler: Box<Handler> =
-                    Box::new(move |call, body| Box::pin(handle(call, body, parser)));
-                let route = Route::new(&line, RequiredAccess::Authenticated, "", |_| {}, handler);
-                // A look-up and a compatibility check are POSTs that change nothing, so they can be cancelled.
-                let is_read_only = route.path.contains("/compatibility/")
-                    || line.starts_with("POST") && !line.contains("/versions");
-                Route {
-                    body_bytes_max: http::limits::SCHEMA_BODY_BYTES_MAX,
-                    is_cancellable: is_read_only,
-                    ..route
-                }
-            },
-        )
+        [
+            (PATH_PREFIXES[0], ""),
+            (PATH_PREFIXES[0], "/"),
+            (PATH_PREFIXES[1], ""),
+        ]
+        .map(|(prefix, suffix)| {
+            // A line is like `GET /subjects`, so the prefix goes after the space.
+            let line = line.replacen(' ', &format!(" {prefix}"), 1) + suffix;
+            let handler: Box<Handler> =
+                Box::new(move |call, body| Box::pin(handle(call, body, parser)));
+            let route = Route::new(&line, RequiredAccess::Authenticated, "", |_| {}, handler);
+            // A look-up and a compatibility check are POSTs that change nothing, so they can be cancelled.
+            let is_read_only = route.path.contains("/compatibility/")
+                || line.starts_with("POST") && !line.contains("/versions");
+            Route {
+                body_bytes_max: http::limits::SCHEMA_BODY_BYTES_MAX,
+                is_cancellable: is_read_only,
+                ..route
+            }
+        })
     };
     ROUTES.iter().flat_map(all_spellings).collect()
 }

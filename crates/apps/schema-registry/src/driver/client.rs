@@ -43,7 +43,10 @@ impl LeaderRequest {
     fn encode(request: &Request) -> Result<LeaderRequest, SchemaRegistryError> {
         let json = serde_json::to_string(request)
             .map_err(|error| RegistryErrorCode::FAILED.with_message(error))?;
-        Ok(LeaderRequest { json, may_write: request.may_write() })
+        Ok(LeaderRequest {
+            json,
+            may_write: request.may_write(),
+        })
     }
 }
 
@@ -53,7 +56,11 @@ impl link::Request for LeaderRequest {
 
     /// A node that the cluster has excluded must not repeat a change, which could undo a later one.
     fn effect(&self) -> Effect {
-        if self.may_write { Effect::IdempotentWrite } else { Effect::Read }
+        if self.may_write {
+            Effect::IdempotentWrite
+        } else {
+            Effect::Read
+        }
     }
 }
 
@@ -73,7 +80,11 @@ impl RegistryClient {
     async fn handle(self: Arc<Self>, encoded: LeaderRequest) -> gateway::Result<JsonResponse> {
         let request =
             serde_json::from_str(&encoded.json).map_err(|error| Kind::Invalid.error(error))?;
-        let response = self.local_registry.handle(request).await.map_err(unavailable)?;
+        let response = self
+            .local_registry
+            .handle(request)
+            .await
+            .map_err(unavailable)?;
         serde_json::to_string(&response)
             .map(JsonResponse)
             .map_err(|error| Kind::Failed.error(error))
@@ -91,7 +102,12 @@ pub(crate) fn to_registry_error(Error { kind, message }: Error) -> SchemaRegistr
 }
 
 pub(crate) fn has_schemas_topic(client: &RegistryClient) -> bool {
-    client.remote.node().image().topic(SCHEMAS_TOPIC).is_some_and(|topic| topic.internal)
+    client
+        .remote
+        .node()
+        .image()
+        .topic(SCHEMAS_TOPIC)
+        .is_some_and(|topic| topic.internal)
 }
 
 /// Sends a request to the leader of the schema registry's topic, and retries during a change of leader. Before that topic exists, reads get the result of an empty registry, and changes are rejected.
@@ -113,8 +129,10 @@ pub(crate) async fn call_leader(
     if !has_schemas_topic(client) {
         // Run the request on an empty registry. The time 0 does not matter, because a request that would write records is rejected.
         let (reply, records) = Registry::default().handle(0, request.clone());
-        RegistryErrorCode::NO_LEADER
-            .ensure(records.is_empty(), "The topic of the registry does not exist yet.")?;
+        RegistryErrorCode::NO_LEADER.ensure(
+            records.is_empty(),
+            "The topic of the registry does not exist yet.",
+        )?;
         return reply;
     }
 
@@ -131,13 +149,17 @@ pub(crate) async fn call_leader(
 pub(crate) fn serve(client: &Arc<RegistryClient>) {
     client.remote.router.serve(client, RegistryClient::handle);
     let weak = Arc::downgrade(client);
-    client.remote.replicas.schema_gate.set_registry_lookup(move |subject| {
-        let client = weak.upgrade();
-        Box::pin(async move {
-            match call_leader(&*client?, &Request::Marks { subject }, REGISTRY_WAIT).await {
-                Ok(Reply::Marks(schema_ids)) => Some(schema_ids),
-                _ => None,
-            }
-        })
-    });
+    client
+        .remote
+        .replicas
+        .schema_gate
+        .set_registry_lookup(move |subject| {
+            let client = weak.upgrade();
+            Box::pin(async move {
+                match call_leader(&*client?, &Request::Marks { subject }, REGISTRY_WAIT).await {
+                    Ok(Reply::Marks(schema_ids)) => Some(schema_ids),
+                    _ => None,
+                }
+            })
+        });
 }

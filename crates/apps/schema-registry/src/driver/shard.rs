@@ -46,14 +46,22 @@ impl LocalRegistry {
         let quorum = node.quorum.clone();
         let tasks = mpsc::unbounded_channel().0;
         LocalRegistry {
-            coordinator: Arc::new(Coordinator::new(env, replicas, COMMIT_TIMEOUT, quorum, tasks)),
+            coordinator: Arc::new(Coordinator::new(
+                env,
+                replicas,
+                COMMIT_TIMEOUT,
+                quorum,
+                tasks,
+            )),
         }
     }
 
     /// Handles a request in the schema registry, if this node leads its topic. The reply waits until all earlier records are committed.
     pub async fn handle(&self, request: Request) -> LeaderResult {
-        let shard =
-            self.coordinator.shard(0).ok_or(unavailable_message(ShardError::NotCoordinator))?;
+        let shard = self
+            .coordinator
+            .shard(0)
+            .ok_or(unavailable_message(ShardError::NotCoordinator))?;
         // While the topic takes no records, a producer must still be able to start, so a schema that is registered already is only looked up.
         if let Request::Register { subject, draft, .. } = &request
             // The id is 0 unless the client has chosen one, as for an import.
@@ -62,7 +70,11 @@ impl LocalRegistry {
         {
             let subject = subject.clone();
             let digest = draft.digest;
-            let look_up = Request::LookUp { subject, digest, shown: registry::DeletedFilter::Live };
+            let look_up = Request::LookUp {
+                subject,
+                digest,
+                shown: registry::DeletedFilter::Live,
+            };
             if let Ok(existing) = self.coordinator.submit(&shard, look_up, None).await? {
                 return Ok(Ok(existing));
             }
@@ -87,7 +99,9 @@ fn quota_scope(acls: &Acls, subject: &str) -> Option<String> {
     let subject_scope = acls
         .longest_allowed_prefix(Resource::topic(&name))
         .map(|prefix| prefix.strip_prefix(SCHEMA_ACL_PREFIX).unwrap_or(""));
-    let topic = subject.strip_suffix("-value").or_else(|| subject.strip_suffix("-key"));
+    let topic = subject
+        .strip_suffix("-value")
+        .or_else(|| subject.strip_suffix("-key"));
     // Both are prefixes of the subject, so the greater one is the longer.
     subject_scope
         .max(topic.and_then(|topic| acls.longest_allowed_prefix(Resource::topic(topic))))
@@ -98,7 +112,13 @@ fn barrier_step(
     records: Vec<CoordinatorRecord>,
     replies: Vec<(RequestToken, LeaderResult)>,
 ) -> Step<RegistryMachine> {
-    Step { records, transaction: None, replies, awaits_earlier_appends: true, tasks: Vec::new() }
+    Step {
+        records,
+        transaction: None,
+        replies,
+        awaits_earlier_appends: true,
+        tasks: Vec::new(),
+    }
 }
 
 impl Machine for RegistryMachine {
@@ -160,12 +180,16 @@ impl Machine for RegistryMachine {
         let scope =
             |subject: &str| quota_scope(self.replicas.node.image().policy().acls(), subject);
         let (reply, records) = self.registry.handle_with_limits(wall.0, request, scope);
-        if let Err(SchemaRegistryError { error_code: RegistryErrorCode::TOO_LARGE, message }) =
-            &reply
+        if let Err(SchemaRegistryError {
+            error_code: RegistryErrorCode::TOO_LARGE,
+            message,
+        }) = &reply
         {
             broker::refusals::record_limit_hit("http", message);
         }
-        let records = records.into_iter().map(|(key, value)| CoordinatorRecord { key, value });
+        let records = records
+            .into_iter()
+            .map(|(key, value)| CoordinatorRecord { key, value });
         barrier_step(records.collect(), vec![(token, Ok(reply))])
     }
 
@@ -187,7 +211,9 @@ impl Machine for RegistryMachine {
 
     fn has_capacity(partition: &Arc<Partition>, _: Option<&Request>) -> bool {
         !partition.is_under_min_isr()
-            && partition.log().is_ok_and(|log| log.has_disk_space_for_client(STEP_BYTES))
+            && partition
+                .log()
+                .is_ok_and(|log| log.has_disk_space_for_client(STEP_BYTES))
     }
 
     fn must_share_batch(_: &[u8], _: &[u8]) -> bool {

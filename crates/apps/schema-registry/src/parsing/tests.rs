@@ -10,7 +10,10 @@ const NOTE: &str = r#"{"name": "note", "type": "string"}"#;
 fn order(fields: &[&str]) -> Submission {
     let fields = fields.join(", ");
     let schema = format!(r#"{{"type": "record", "name": "Order", "fields": [{fields}]}}"#);
-    Submission { schema, ..Submission::default() }
+    Submission {
+        schema,
+        ..Submission::default()
+    }
 }
 
 fn parse(submission: Submission) -> Result<ParsedDraft, SchemaRegistryError> {
@@ -33,8 +36,14 @@ fn digest_for(submission: Submission) -> Digest {
 #[test]
 fn spaces_and_empty_metadata_make_no_new_schema() {
     let known = digest_for(order(&[ID]));
-    let compact = Submission { schema: order(&[ID]).schema.replace(' ', ""), ..order(&[]) };
-    let empty = Submission { metadata: Some(json!({"tags": {}, "sensitive": []})), ..order(&[ID]) };
+    let compact = Submission {
+        schema: order(&[ID]).schema.replace(' ', ""),
+        ..order(&[])
+    };
+    let empty = Submission {
+        metadata: Some(json!({"tags": {}, "sensitive": []})),
+        ..order(&[ID])
+    };
 
     assert_eq!(digest_for(compact), known);
     assert_eq!(digest_for(empty), known);
@@ -43,8 +52,10 @@ fn spaces_and_empty_metadata_make_no_new_schema() {
 #[test]
 fn a_field_or_metadata_makes_a_new_schema() {
     let known = digest_for(order(&[ID]));
-    let owned =
-        Submission { metadata: Some(json!({"properties": {"owner": "a"}})), ..order(&[ID]) };
+    let owned = Submission {
+        metadata: Some(json!({"properties": {"owner": "a"}})),
+        ..order(&[ID])
+    };
 
     assert_ne!(digest_for(order(&[ID, NOTE])), known);
     assert_ne!(digest_for(owned), known);
@@ -54,17 +65,41 @@ fn a_field_or_metadata_makes_a_new_schema() {
 fn a_refusal_names_its_cause() {
     let nested = (0..=METADATA_DEPTH_MAX).fold(json!(1), |inner, _| json!([inner]));
     let cases = [
-        (Submission { schema: " ".into(), ..order(&[]) }, "it is empty"),
-        (Submission { schema: "{".into(), ..order(&[]) }, "Invalid schema"),
         (
-            Submission { rule_set: Some(json!({"domainRules": [1]})), ..order(&[ID]) },
+            Submission {
+                schema: " ".into(),
+                ..order(&[])
+            },
+            "it is empty",
+        ),
+        (
+            Submission {
+                schema: "{".into(),
+                ..order(&[])
+            },
+            "Invalid schema",
+        ),
+        (
+            Submission {
+                rule_set: Some(json!({"domainRules": [1]})),
+                ..order(&[ID])
+            },
             "no rule sets",
         ),
-        (Submission { metadata: Some(nested), ..order(&[ID]) }, "levels at most"),
+        (
+            Submission {
+                metadata: Some(nested),
+                ..order(&[ID])
+            },
+            "levels at most",
+        ),
     ];
 
     for (submission, cause) in cases {
-        let message = parse(submission).err().map(|it| it.message).unwrap_or_default();
+        let message = parse(submission)
+            .err()
+            .map(|it| it.message)
+            .unwrap_or_default();
         assert!(message.contains(cause), "{message:?} lacks {cause:?}");
     }
 }
@@ -74,10 +109,23 @@ fn a_new_field_without_a_default_breaks_only_backward_compatibility() {
     let (_, new) = parse(order(&[ID, NOTE])).unwrap();
     let breaks_at = |level| {
         let (old, _) = parse(order(&[ID])).unwrap();
-        let bundle = SchemaWithImports { definition: old.definition, imports: Vec::new() };
-        let stamp = CompatibilityStamp { level, ids: vec![1], last_version: 1 };
-        incompatibility_messages(&new, &VersionsToCompare { stamp, versions: vec![(1, bundle)] })
-            .unwrap()
+        let bundle = SchemaWithImports {
+            definition: old.definition,
+            imports: Vec::new(),
+        };
+        let stamp = CompatibilityStamp {
+            level,
+            ids: vec![1],
+            last_version: 1,
+        };
+        incompatibility_messages(
+            &new,
+            &VersionsToCompare {
+                stamp,
+                versions: vec![(1, bundle)],
+            },
+        )
+        .unwrap()
     };
 
     let backward = breaks_at(Level::Backward);

@@ -23,12 +23,15 @@ fn rule(text: &str) -> Acl {
 
 fn rules(texts: &[impl AsRef<str>]) -> Acls {
     let mut acls = Acls::default();
-    texts.iter().for_each(|text| acls.insert(rule(text.as_ref())));
+    texts
+        .iter()
+        .for_each(|text| acls.insert(rule(text.as_ref())));
     acls
 }
 
 fn decide(acls: &Acls, action: Action, topic: &str) -> Option<bool> {
-    acls.find_deciding("User:app", HERE, action, Resource::topic(topic)).map(|acl| acl.allows)
+    acls.find_deciding("User:app", HERE, action, Resource::topic(topic))
+        .map(|acl| acl.allows)
 }
 
 #[test]
@@ -44,8 +47,14 @@ fn a_rule_that_allows_all_topics_reaches_no_users_of_applications() {
 #[test]
 fn a_rule_about_all_topics_neither_alters_internal_ones_nor_opens_copies_of_a_denied_one() {
     let mut acls = rules(&["+all *", "-write archive", "-read @purge:jobs"]);
-    assert_eq!(decide(&acls, Action::AlterConfigs, "__consumer_offsets"), None);
-    assert_eq!(decide(&acls, Action::DescribeConfigs, "__consumer_offsets"), Some(true));
+    assert_eq!(
+        decide(&acls, Action::AlterConfigs, "__consumer_offsets"),
+        None
+    );
+    assert_eq!(
+        decide(&acls, Action::DescribeConfigs, "__consumer_offsets"),
+        Some(true)
+    );
     for topic in ["walser-retry.pay", "walser-trace"] {
         assert_eq!(decide(&acls, Action::Read, topic), Some(true));
         acls.insert(rule("-read secret"));
@@ -63,7 +72,11 @@ fn only_a_rule_that_reaches_the_topic_or_its_names_allows_names() {
         (&["+all other", "+describe mqtt", "+all nats:>"], false),
         (&["+all *", "+read mqtt:#", "-all *"], false),
     ] {
-        assert_eq!(rules(texts).allows_any_mqtt_in("User:app", "mqtt"), expected, "{texts:?}");
+        assert_eq!(
+            rules(texts).allows_any_mqtt_in("User:app", "mqtt"),
+            expected,
+            "{texts:?}"
+        );
     }
 }
 
@@ -74,8 +87,14 @@ fn deny_wins_and_implies_nothing() {
     assert_eq!(decide(&acls, Action::Write, "orders"), None);
     assert_eq!(decide(&acls, Action::Read, "payments"), Some(false));
     assert_eq!(decide(&acls, Action::Describe, "pay"), Some(true));
-    assert_eq!(acls.find_deciding("User:ap", HERE, Action::Read, Resource::topic("orders")), None);
-    assert_eq!(acls.find_deciding("User:app", HERE, Action::Read, Resource::group("orders")), None);
+    assert_eq!(
+        acls.find_deciding("User:ap", HERE, Action::Read, Resource::topic("orders")),
+        None
+    );
+    assert_eq!(
+        acls.find_deciding("User:app", HERE, Action::Read, Resource::group("orders")),
+        None
+    );
 }
 
 #[test]
@@ -92,8 +111,15 @@ fn hosts_are_addresses_or_networks() {
         ("10.0.0.0/33", "10.0.0.0", None),
         ("localhost", "127.0.0.1", None),
     ] {
-        let acl = Acl { host: host.to_owned(), ..rule("+read a") };
-        assert_eq!(acl.matches_host(address.parse().unwrap()), expected, "{address} in {host}");
+        let acl = Acl {
+            host: host.to_owned(),
+            ..rule("+read a")
+        };
+        assert_eq!(
+            acl.matches_host(address.parse().unwrap()),
+            expected,
+            "{address} in {host}"
+        );
     }
 }
 

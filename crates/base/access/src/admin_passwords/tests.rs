@@ -16,7 +16,10 @@ fn start(policy: &mut Policy, node: i32, password: &str) {
 }
 
 fn set_by_command(policy: &mut Policy, password: &str) {
-    apply(policy, &PolicyChange::set_password("admin", password, b"pepper"));
+    apply(
+        policy,
+        &PolicyChange::set_password("admin", password, b"pepper"),
+    );
 }
 
 fn copy_of(policy: &Policy) -> Policy {
@@ -26,7 +29,9 @@ fn copy_of(policy: &Policy) -> Policy {
 }
 
 fn is_withdrawn(policy: &Policy, password: &str) -> bool {
-    policy.admin_passwords().is_withdrawn("admin", password.as_bytes())
+    policy
+        .admin_passwords()
+        .is_withdrawn("admin", password.as_bytes())
 }
 
 #[test]
@@ -42,7 +47,10 @@ fn any_other_change_of_a_credential_withdraws_all_earlier_values() {
         let mut policy = Policy::default();
         start(&mut policy, 1, "first");
         start(&mut policy, 2, "second");
-        apply(&mut policy, &PolicyChange::set_password("app", "other", b"pepper"));
+        apply(
+            &mut policy,
+            &PolicyChange::set_password("app", "other", b"pepper"),
+        );
         assert!(!is_withdrawn(&policy, "first") && !is_withdrawn(&policy, "second"));
 
         apply(&mut policy, &[command]);
@@ -73,12 +81,19 @@ fn each_node_keeps_its_newest_values() {
 
 #[test]
 fn a_command_withdraws_a_password_that_no_node_has_started_with() {
-    let removal =
-        |hash| PolicyChange::SetCredential { user: "admin".to_owned(), hash, credential: None };
+    let removal = |hash| PolicyChange::SetCredential {
+        user: "admin".to_owned(),
+        hash,
+        credential: None,
+    };
     let replacement = PolicyChange::set_password("admin", "next", b"pepper");
     let of_one_hash = replacement[1..].to_vec();
 
-    for command in [replacement, of_one_hash, ScramHash::ALL.map(removal).to_vec()] {
+    for command in [
+        replacement,
+        of_one_hash,
+        ScramHash::ALL.map(removal).to_vec(),
+    ] {
         let mut policy = Policy::default();
         start(&mut policy, 1, "first");
         set_by_command(&mut policy, "leaked");
@@ -119,7 +134,10 @@ fn former_passwords_are_limited_and_displace_no_value_of_a_node() {
         set_by_command(&mut policy, &number.to_string());
     }
 
-    assert_eq!(policy.admin_passwords().iter().count(), 1 + FORMER_ADMIN_CREDENTIALS_MAX);
+    assert_eq!(
+        policy.admin_passwords().iter().count(),
+        1 + FORMER_ADMIN_CREDENTIALS_MAX
+    );
     assert!(is_withdrawn(&policy, "first") && is_withdrawn(&policy, "1"));
     assert!(!is_withdrawn(&policy, "0"));
     assert_eq!(copy_of(&policy), policy);

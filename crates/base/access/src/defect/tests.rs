@@ -20,7 +20,9 @@ fn acl(text: &str) -> Acl {
 fn check(text: &str) -> Result<(), String> {
     let acl = acl(text);
     let defect = acl.find_mistake(&["User:admin".to_owned()]);
-    defect.and_then(|defect| defect.rejection_message(&acl)).map_or(Ok(()), Err)
+    defect
+        .and_then(|defect| defect.rejection_message(&acl))
+        .map_or(Ok(()), Err)
 }
 
 #[test]
@@ -29,7 +31,10 @@ fn an_acl_that_cannot_work_is_refused_with_its_reason() {
         ("deny|User:kim|read|topic|secret*", "ordinary character"),
         ("deny|User:kim|read|topic|*…", "ordinary character"),
         ("deny|User:kim|read|group|a*b", "ordinary character"),
-        ("deny|User:kim|read|topic|mqtt:plant/*", "ordinary character"),
+        (
+            "deny|User:kim|read|topic|mqtt:plant/*",
+            "ordinary character",
+        ),
         ("deny|User:app*|read|topic|t", "ordinary character"),
         ("deny|Group:x|read|topic|t", "User:NAME"),
         ("deny|user:kim|read|topic|t", "User:NAME"),
@@ -41,12 +46,21 @@ fn an_acl_that_cannot_work_is_refused_with_its_reason() {
         ("deny|User:kim|read|topic|schema:s", "can have the name"),
         ("deny|User:kim|read|topic|@orders", "can have the name"),
         ("deny|User:kim|read|topic|@my-host/x", "can have the name"),
-        ("allow|User:kim|read|topic|amqp:my-host/.*", "can have the name"),
+        (
+            "allow|User:kim|read|topic|amqp:my-host/.*",
+            "can have the name",
+        ),
         ("allow|User:kim|create-tokens|user|ann", "can have the name"),
         ("deny|User:kim|read|topic|mqtt:$share/g/a", "$share"),
         ("deny|User:kim|write|group|g", "no request needs 'write'"),
-        ("deny|User:kim|read|cluster|kafka-cluster", "no request needs 'read'"),
-        ("allow|User:kim|cluster-action|cluster|kafka-cluster", "no request needs"),
+        (
+            "deny|User:kim|read|cluster|kafka-cluster",
+            "no request needs 'read'",
+        ),
+        (
+            "allow|User:kim|cluster-action|cluster|kafka-cluster",
+            "no request needs",
+        ),
         ("deny|User:kim|describe|topic|mqtt:a", "no request needs"),
         ("allow|User:kim|read|topic|@purge:t", "only in a deny ACL"),
         ("deny|User:kim|read|topic|t|0.0.0.0", "write * for all"),
@@ -99,7 +113,11 @@ fn a_quota_is_for_the_user_that_was_meant() {
             user(Some(typed)).find_mistake().is_some(),
             "{typed} must be reported if it is stored"
         );
-        assert_eq!(user(Some(typed)).normalize_and_check(), Ok(user(meant)), "{typed}");
+        assert_eq!(
+            user(Some(typed)).normalize_and_check(),
+            Ok(user(meant)),
+            "{typed}"
+        );
     }
     for typed in ["app*", "user:kim", "Group:x"] {
         assert!(user(Some(typed)).normalize_and_check().is_err(), "{typed}");

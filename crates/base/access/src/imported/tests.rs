@@ -15,24 +15,43 @@ const MOSQUITTO: [&str; 2] = [
 #[test]
 fn each_scheme_accepts_its_password_and_no_other() {
     let rabbitmq = RABBITMQ.map(|it| Credential::from_rabbitmq_hash(it, None).unwrap());
-    assert_eq!(rabbitmq.clone().map(|it| it.to_rabbitmq().unwrap().0), RABBITMQ);
-    for credential in
-        rabbitmq.into_iter().chain(MOSQUITTO.map(|it| Credential::from_mosquitto_hash(it).unwrap()))
+    assert_eq!(
+        rabbitmq.clone().map(|it| it.to_rabbitmq().unwrap().0),
+        RABBITMQ
+    );
+    for credential in rabbitmq
+        .into_iter()
+        .chain(MOSQUITTO.map(|it| Credential::from_mosquitto_hash(it).unwrap()))
     {
         let accepts = |it: &str| credential.verify_password(ScramHash::Imported, it.as_bytes());
-        assert_eq!(["pässword", "password", ""].map(accepts), [true, false, false]);
+        assert_eq!(
+            ["pässword", "password", ""].map(accepts),
+            [true, false, false]
+        );
     }
 }
 
 #[test]
 fn a_damaged_hash_is_refused() {
-    for text in ["", "plain", "$6$$", "$7$0$AAAA$AAAA", "$argon2id$v=19$m=1", &MOSQUITTO[1][..90]] {
+    for text in [
+        "",
+        "plain",
+        "$6$$",
+        "$7$0$AAAA$AAAA",
+        "$argon2id$v=19$m=1",
+        &MOSQUITTO[1][..90],
+    ] {
         assert!(Credential::from_mosquitto_hash(text).is_err(), "{text}");
     }
-    for (text, algorithm) in
-        [("", None), ("AAAA", None), (RABBITMQ[0], Some("rabbit_password_hashing_md5"))]
-    {
-        assert!(Credential::from_rabbitmq_hash(text, algorithm).is_err(), "{text}");
+    for (text, algorithm) in [
+        ("", None),
+        ("AAAA", None),
+        (RABBITMQ[0], Some("rabbit_password_hashing_md5")),
+    ] {
+        assert!(
+            Credential::from_rabbitmq_hash(text, algorithm).is_err(),
+            "{text}"
+        );
     }
 }
 
@@ -48,6 +67,9 @@ fn a_new_password_replaces_the_imported_one_for_good() {
     assert_eq!(policy.check(&import), Ok(()));
     policy.apply(&import);
     policy.apply(&PolicyChange::set_password("ann", "new", "salt")[0]);
-    assert_eq!(Vec::from_iter(policy.users()["ann"].keys()), [&ScramHash::Sha256]);
+    assert_eq!(
+        Vec::from_iter(policy.users()["ann"].keys()),
+        [&ScramHash::Sha256]
+    );
     assert!(policy.check(&import).is_err());
 }

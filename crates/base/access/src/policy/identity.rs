@@ -35,7 +35,9 @@ impl Policy {
     /// The ACLs that are removed when the user is deleted.
     pub fn acls_of(&self, user: &str) -> impl Iterator<Item = &Acl> {
         let principal = (!is_wildcard_or_anonymous(user)).then(|| principal_of(user));
-        self.acls.iter().filter(move |acl| Some(&acl.principal) == principal.as_ref())
+        self.acls
+            .iter()
+            .filter(move |acl| Some(&acl.principal) == principal.as_ref())
     }
 
     /// Returns those ACLs of a user that have to survive its deletion. They are rewritten to the principal `User:NAME (deleted)`.
@@ -60,7 +62,11 @@ impl Policy {
                     Some(_) => acl.name.replace("%u", user),
                     None => acl.name.clone(),
                 };
-                Acl { principal: deleted_principal(&acl.principal), name, ..acl.clone() }
+                Acl {
+                    principal: deleted_principal(&acl.principal),
+                    name,
+                    ..acl.clone()
+                }
             })
             .collect()
     }
@@ -68,7 +74,9 @@ impl Policy {
     /// The entities whose quotas are removed when the user is deleted.
     pub fn quota_entities_of(&self, user: &str) -> impl Iterator<Item = &QuotaEntity> {
         let name = EntityName::Named(user.into());
-        self.quotas.keys().filter(move |entity| entity.user.as_ref() == Some(&name))
+        self.quotas
+            .keys()
+            .filter(move |entity| entity.user.as_ref() == Some(&name))
     }
 
     /// Whether a password, an ACL, a quota or a delegation token names the user.
@@ -78,7 +86,10 @@ impl Policy {
         self.users.contains_key(user)
             || self.acls_of(user).next().is_some()
             || self.quota_entities_of(user).next().is_some()
-            || self.tokens.values().any(|token| token.belongs_to(&principal))
+            || self
+                .tokens
+                .values()
+                .any(|token| token.belongs_to(&principal))
     }
 
     /// Returns the update that the tombstones of deleted users need before `change` is applied, if any. A tombstone blocks logins under the deleted name.
@@ -87,22 +98,34 @@ impl Policy {
     #[must_use]
     pub fn tombstone_update_for(&self, change: &PolicyChange) -> Option<PolicyChange> {
         let user = match change {
-            PolicyChange::SetCredential { user, credential: Some(_), .. } => user,
+            PolicyChange::SetCredential {
+                user,
+                credential: Some(_),
+                ..
+            } => user,
             PolicyChange::AddAcl(acl) if acl.allows => acl.principal.strip_prefix("User:")?,
             PolicyChange::DeleteUser { user, .. } => {
                 if self.deletions.len() < ENTRIES_MAX || self.deletions.contains_key(user) {
                     return None;
                 }
-                let not_reused =
-                    self.deletions.iter().filter(|(_, deletion)| !deletion.has_successor);
+                let not_reused = self
+                    .deletions
+                    .iter()
+                    .filter(|(_, deletion)| !deletion.has_successor);
                 let (oldest, _) = not_reused.min_by_key(|(_, deletion)| deletion.at_ms)?;
                 return Some(PolicyChange::SetDeletion(oldest.clone(), None));
             }
             _ => return None,
         };
 
-        let tombstone = self.deletions.get(user).filter(|deletion| !deletion.has_successor)?;
-        let reused = Deletion { has_successor: true, ..*tombstone };
+        let tombstone = self
+            .deletions
+            .get(user)
+            .filter(|deletion| !deletion.has_successor)?;
+        let reused = Deletion {
+            has_successor: true,
+            ..*tombstone
+        };
         Some(PolicyChange::SetDeletion(user.to_owned(), Some(reused)))
     }
 
@@ -146,8 +169,18 @@ impl Policy {
         Arc::make_mut(&mut self.tokens).retain(|_, token| !token.belongs_to(&principal));
 
         // The clock of the deleting node may be behind that of an earlier deletion.
-        let at_ms = self.deletions.get(user).map_or(at_ms, |earlier| earlier.at_ms.max(at_ms));
-        self.set_deletion(user, Some(Deletion { at_ms, successor, has_successor: false }));
+        let at_ms = self
+            .deletions
+            .get(user)
+            .map_or(at_ms, |earlier| earlier.at_ms.max(at_ms));
+        self.set_deletion(
+            user,
+            Some(Deletion {
+                at_ms,
+                successor,
+                has_successor: false,
+            }),
+        );
     }
 
     /// Stores the tombstone of a deleted user, or removes it for `None`.

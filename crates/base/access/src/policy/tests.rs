@@ -4,9 +4,10 @@ use super::*;
 
 /// `user=app client-id` is the default client id of the user `app`.
 fn entity(text: &str) -> QuotaEntity {
-    let parts = text
-        .split(' ')
-        .map(|part| part.split_once('=').map_or((part, None), |(a, b)| (a, Some(b))));
+    let parts = text.split(' ').map(|part| {
+        part.split_once('=')
+            .map_or((part, None), |(a, b)| (a, Some(b)))
+    });
     QuotaEntity::from_parts(parts).unwrap()
 }
 
@@ -45,9 +46,12 @@ fn quotas_apply_in_kafkas_order() {
 
 #[test]
 fn senseless_quotas_are_refused() {
-    for change in
-        [quota("user=u", 0.0), quota("user=u", f64::NAN), quota("ip=::1", 1.0), quota("user=", 1.0)]
-    {
+    for change in [
+        quota("user=u", 0.0),
+        quota("user=u", f64::NAN),
+        quota("ip=::1", 1.0),
+        quota("user=", 1.0),
+    ] {
         assert!(Policy::default().check(&change).is_err(), "{change}");
     }
 }
@@ -76,7 +80,11 @@ fn a_snapshot_keeps_everything_and_tokens_go_with_their_user() {
 
     for hash in ScramHash::ALL {
         assert_eq!(policy.tokens().len(), 1);
-        policy.apply(&PolicyChange::SetCredential { user: "u".to_owned(), hash, credential: None });
+        policy.apply(&PolicyChange::SetCredential {
+            user: "u".to_owned(),
+            hash,
+            credential: None,
+        });
     }
     assert!(policy.users().is_empty() && policy.tokens().is_empty());
 }
@@ -90,7 +98,9 @@ fn an_incarnation_outlasts_a_snapshot_and_a_new_password() {
     first.for_each(|it| policy.apply(&it));
 
     let before = policy.clone();
-    PolicyChange::set_password("u", "new", b"pepper").iter().for_each(|it| policy.apply(it));
+    PolicyChange::set_password("u", "new", b"pepper")
+        .iter()
+        .for_each(|it| policy.apply(it));
     assert!(!policy.may_end_sessions_of(&before));
 
     policy.apply(&PolicyChange::EndLogins("u".to_owned(), 8));
@@ -122,8 +132,15 @@ fn a_revoked_key_loses_its_tokens_and_gets_no_new_one() {
     policy.apply(&add_token("3", None));
     let before = policy.clone();
 
-    policy.apply(&PolicyChange::RevokeKey { id: leaked.clone(), subject: String::new() });
-    let kept: Vec<_> = policy.tokens().values().map(DelegationToken::key_id).collect();
+    policy.apply(&PolicyChange::RevokeKey {
+        id: leaked.clone(),
+        subject: String::new(),
+    });
+    let kept: Vec<_> = policy
+        .tokens()
+        .values()
+        .map(DelegationToken::key_id)
+        .collect();
     assert_eq!(kept, [Some(other.as_str()), None]);
     assert!(policy.may_end_sessions_of(&before));
     assert!(policy.check(&add_token("4", Some(&leaked))).is_err());

@@ -17,11 +17,17 @@ async fn reset_timer_is_due_again() {
         poll_fn(|context| timer.poll(context)).await;
         assert!(deadline.has_passed());
         assert!(
-            poll_fn(|context| Poll::Ready(timer.poll(context))).await.is_ready(),
+            poll_fn(|context| Poll::Ready(timer.poll(context)))
+                .await
+                .is_ready(),
             "a due timer stays due"
         );
         timer.set(Deadline::after(SECOND));
-        assert!(poll_fn(|context| Poll::Ready(timer.poll(context))).await.is_pending());
+        assert!(
+            poll_fn(|context| Poll::Ready(timer.poll(context)))
+                .await
+                .is_pending()
+        );
     }
 }
 
@@ -36,7 +42,11 @@ async fn timer_can_be_reset_to_an_earlier_deadline() {
             timer.set(Deadline::after(SECOND));
             return timer.poll(context);
         }
-        if set && !timer.deadline().has_passed() { Poll::Pending } else { Poll::Ready(()) }
+        if set && !timer.deadline().has_passed() {
+            Poll::Pending
+        } else {
+            Poll::Ready(())
+        }
     })
     .await;
     assert!(
@@ -48,7 +58,11 @@ async fn timer_can_be_reset_to_an_earlier_deadline() {
 #[tokio::test(start_paused = true)]
 async fn timer_wakes_the_last_task_that_polled_it() {
     let mut timer = Timer::at(Deadline::after(SECOND));
-    assert!(timer.poll(&mut Context::from_waker(Waker::noop())).is_pending());
+    assert!(
+        timer
+            .poll(&mut Context::from_waker(Waker::noop()))
+            .is_pending()
+    );
     poll_fn(|context| timer.poll(context)).await;
     assert!(timer.deadline().has_passed());
 }
@@ -56,6 +70,10 @@ async fn timer_wakes_the_last_task_that_polled_it() {
 #[tokio::test(start_paused = true)]
 async fn longest_duration_does_not_overflow() {
     let mut timer = Timer::at(Deadline::after(Duration::MAX));
-    assert!(timer.poll(&mut Context::from_waker(Waker::noop())).is_pending());
+    assert!(
+        timer
+            .poll(&mut Context::from_waker(Waker::noop()))
+            .is_pending()
+    );
     assert!(!timer.deadline().has_passed());
 }

@@ -58,7 +58,10 @@ struct WatchedDir {
 
 impl WatchedDir {
     fn new(dir: std::fs::File) -> Arc<WatchedDir> {
-        Arc::new(WatchedDir { dir, synced: Mutex::default() })
+        Arc::new(WatchedDir {
+            dir,
+            synced: Mutex::default(),
+        })
     }
 }
 
@@ -83,7 +86,10 @@ impl SystemFile {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "env may call the operating system")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "env may call the operating system"
+)]
 impl Disk for SystemDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
         let mut options = std::fs::OpenOptions::new();
@@ -121,7 +127,10 @@ impl Disk for SystemDisk {
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
-        std::fs::DirBuilder::new().recursive(true).mode(DIR_MODE).create(path)
+        std::fs::DirBuilder::new()
+            .recursive(true)
+            .mode(DIR_MODE)
+            .create(path)
     }
 
     fn create_secret_dir(&self, path: &Path) -> io::Result<()> {
@@ -129,11 +138,17 @@ impl Disk for SystemDisk {
             self.create_dir_all(parent)?;
         }
         // With `recursive`, an existing directory is no error.
-        std::fs::DirBuilder::new().recursive(true).mode(SECRET_DIR_MODE).create(path)
+        std::fs::DirBuilder::new()
+            .recursive(true)
+            .mode(SECRET_DIR_MODE)
+            .create(path)
     }
 
     fn create_private_dir(&self, path: &Path) -> io::Result<()> {
-        std::fs::DirBuilder::new().recursive(true).mode(PRIVATE_DIR_MODE).create(path)
+        std::fs::DirBuilder::new()
+            .recursive(true)
+            .mode(PRIVATE_DIR_MODE)
+            .create(path)
     }
 
     fn make_private(&self, path: &Path) -> io::Result<()> {
@@ -141,7 +156,10 @@ impl Disk for SystemDisk {
         if mode & OTHER_USERS_BITS == 0 {
             return Ok(());
         }
-        std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode & !OTHER_USERS_BITS))
+        std::fs::set_permissions(
+            path,
+            std::fs::Permissions::from_mode(mode & !OTHER_USERS_BITS),
+        )
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
@@ -169,7 +187,9 @@ impl Disk for SystemDisk {
         // Fill the cache of this check now. Its first call opens a file, which may be impossible when the result is needed.
         os::file_system_sync_reports_errors();
         let watched_dir = WatchedDir::new(std::fs::File::open(path)?);
-        self.watched_dirs.lock().insert(path.to_owned(), watched_dir);
+        self.watched_dirs
+            .lock()
+            .insert(path.to_owned(), watched_dir);
         Ok(())
     }
 
@@ -236,12 +256,16 @@ impl Disk for SystemDisk {
     fn open_files_max(&self) -> usize {
         // Use three fifths of the process's limit. The rest is for connections and for files that are open only briefly.
         let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
-        let limit = limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(OPEN_FILES_MAX);
+        let limit = limit
+            .and_then(|limit| usize::try_from(limit).ok())
+            .unwrap_or(OPEN_FILES_MAX);
         limit.min(OPEN_FILES_MAX) / 5 * 3
     }
 
     fn threads_max(&self) -> usize {
-        std::thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX)
+        std::thread::available_parallelism()
+            .map_or(1, usize::from)
+            .min(THREADS_MAX)
     }
 }
 

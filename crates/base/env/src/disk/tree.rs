@@ -2,7 +2,10 @@
 //!
 //! `fsync` reports a failed write-back that nobody has seen yet, also on a descriptor that was
 //! opened later. A sync needs one free descriptor, and skips what is unchanged since the last one.
-#![expect(clippy::disallowed_methods, reason = "env may call the operating system")]
+#![expect(
+    clippy::disallowed_methods,
+    reason = "env may call the operating system"
+)]
 
 use std::collections::BTreeMap;
 use std::fs::{File, Metadata};
@@ -43,7 +46,9 @@ impl FileVersion {
 impl SyncedTree {
     /// Syncs what has changed below `root`, which is open as `dir`.
     pub(super) fn sync(&mut self, dir: &File, root: &Path) -> io::Result<()> {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let now = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default();
         let cutoff_seconds = now.as_secs().cast_signed() - SETTLED_AFTER_SECONDS;
         self.sync_changed(root, cutoff_seconds, &mut |path| {
             Ok(rustix::fs::fsync(File::open(path)?)?)
@@ -85,7 +90,9 @@ fn walk_tree(
 ) -> io::Result<()> {
     // The listing is closed before anything else is opened, so one free descriptor is enough.
     let entries = std::fs::read_dir(dir)?;
-    let paths = entries.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
+    let paths = entries
+        .map(|entry| Ok(entry?.path()))
+        .collect::<io::Result<Vec<_>>>()?;
     for path in paths {
         let result = path.symlink_metadata().and_then(|metadata| {
             if metadata.is_dir() {
@@ -96,7 +103,10 @@ fn walk_tree(
             visit(&path, FileVersion::from_metadata(&metadata))
         });
         if let Err(error) = result
-            && !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied)
+            && !matches!(
+                error.kind(),
+                ErrorKind::NotFound | ErrorKind::PermissionDenied
+            )
         {
             return Err(error);
         }
@@ -141,7 +151,11 @@ mod tests {
         let all = ["a", "a/b", "a/b/deep", "top"];
         let mut tree = SyncedTree::default();
         assert_eq!(reached(&mut tree, &root, i64::MIN), all);
-        assert_eq!(reached(&mut tree, &root, i64::MAX), all, "they were too new to be remembered");
+        assert_eq!(
+            reached(&mut tree, &root, i64::MAX),
+            all,
+            "they were too new to be remembered"
+        );
         assert!(reached(&mut tree, &root, i64::MAX).is_empty());
 
         std::fs::write(root.join("a/b/deep"), "a longer text").unwrap();
@@ -154,10 +168,17 @@ mod tests {
     fn a_write_error_of_one_file_fails_the_sync() {
         let root = tree("error");
         let mut sync = |path: &Path| {
-            if path.ends_with("deep") { Err(Errno::IO.into()) } else { Ok(()) }
+            if path.ends_with("deep") {
+                Err(Errno::IO.into())
+            } else {
+                Ok(())
+            }
         };
         let failed = SyncedTree::default().sync_changed(&root, i64::MAX, &mut sync);
-        assert_eq!(failed.unwrap_err().raw_os_error(), Some(Errno::IO.raw_os_error()));
+        assert_eq!(
+            failed.unwrap_err().raw_os_error(),
+            Some(Errno::IO.raw_os_error())
+        );
         std::fs::remove_dir_all(root).unwrap();
     }
 }

@@ -69,13 +69,20 @@ impl Net {
     /// Runs the handshake of a layered network, such as TLS, on a connection that [`Net::connect`] opened to an address of
     /// `host_and_port`. Other networks return the stream unchanged.
     pub async fn run_handshake(&self, stream: Stream, host_and_port: &str) -> io::Result<Stream> {
-        let Net::Layered(_, handshake) = self else { return Ok(stream) };
-        let host = host_and_port.rsplit_once(':').map_or(host_and_port, |(host, _)| host);
+        let Net::Layered(_, handshake) = self else {
+            return Ok(stream);
+        };
+        let host = host_and_port
+            .rsplit_once(':')
+            .map_or(host_and_port, |(host, _)| host);
         handshake.run(stream, host.trim_matches(['[', ']'])).await
     }
 
     /// Listens on an address. Port 0 selects a free port.
-    #[expect(clippy::unused_async, reason = "a bind may resolve or wait in other networks")]
+    #[expect(
+        clippy::unused_async,
+        reason = "a bind may resolve or wait in other networks"
+    )]
     pub async fn listen(&self, address: SocketAddr) -> io::Result<Listener> {
         match self.simulated() {
             None => {
@@ -93,7 +100,10 @@ impl Net {
     }
 
     /// Connects to an address.
-    #[expect(clippy::disallowed_methods, reason = "env may call the operating system")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "env may call the operating system"
+    )]
     pub async fn connect(&self, address: SocketAddr) -> io::Result<Stream> {
         match self.simulated() {
             None => Ok(Stream::Tcp(Tcp::new(TcpStream::connect(address).await?)?)),
@@ -151,7 +161,9 @@ impl Listener {
             Listener::Tcp(listener) => crate::os::limit_unsent(listener, bytes),
             Listener::Simulated(_) => {}
             Listener::Proxied(listener, _) => listener.limit_unsent(bytes),
-            Listener::Pair(pair) => pair.iter().for_each(|listener| listener.limit_unsent(bytes)),
+            Listener::Pair(pair) => pair
+                .iter()
+                .for_each(|listener| listener.limit_unsent(bytes)),
         }
     }
 

@@ -117,7 +117,9 @@ impl Stream {
     ) -> Poll<io::Result<usize>> {
         if let (Stream::Tcp(tcp), Some(fd)) = (&mut *self, file.fd()) {
             return tcp.poll_send(context, |stream| {
-                stream.try_io(Interest::WRITABLE, || os::send_file(stream, fd, position, len))
+                stream.try_io(Interest::WRITABLE, || {
+                    os::send_file(stream, fd, position, len)
+                })
             });
         }
         // Without `sendfile`, as with TLS or a simulated file, copy through a buffer.

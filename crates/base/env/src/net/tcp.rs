@@ -41,7 +41,9 @@ impl Socket {
     #[must_use]
     pub fn is_closed_by_peer(&self) -> bool {
         // The handle is gone once the owner has dropped the connection.
-        let Some(write_half) = &*self.write_half.lock() else { return true };
+        let Some(write_half) = &*self.write_half.lock() else {
+            return true;
+        };
         let ready = pin!(write_half.as_ref().ready(Interest::READABLE));
         // Poll once, without waiting.
         match ready.poll(&mut Context::from_waker(Waker::noop())) {
@@ -134,6 +136,11 @@ impl Tcp {
 impl Drop for Tcp {
     fn drop(&mut self) {
         // Dropping the write half would shut down the writing direction with an extra system call.
-        self.socket.write_half.lock().take().into_iter().for_each(OwnedWriteHalf::forget);
+        self.socket
+            .write_half
+            .lock()
+            .take()
+            .into_iter()
+            .for_each(OwnedWriteHalf::forget);
     }
 }

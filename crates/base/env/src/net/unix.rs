@@ -21,15 +21,19 @@ impl Net {
     /// Listens on a Unix socket. It replaces a stale socket file that a dead process has left, and no other file.
     pub async fn listen_unix(&self, path: &Path) -> io::Result<UnixListener> {
         self.ensure_not_simulated()?;
-        let is_socket =
-            path.symlink_metadata().is_ok_and(|metadata| metadata.file_type().is_socket());
+        let is_socket = path
+            .symlink_metadata()
+            .is_ok_and(|metadata| metadata.file_type().is_socket());
         let is_refused = |error: io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
         if is_socket && UnixStream::connect(path).await.is_err_and(is_refused) {
             rustix::fs::unlink(path)?;
         }
         let path = path.to_owned();
         let socket = tokio::net::UnixListener::bind(&path)?;
-        Ok(UnixListener { socket, path: std::path::absolute(path)? })
+        Ok(UnixListener {
+            socket,
+            path: std::path::absolute(path)?,
+        })
     }
 
     /// Connects to the socket at a path.
@@ -39,7 +43,8 @@ impl Net {
     }
 
     fn ensure_not_simulated(&self) -> io::Result<()> {
-        self.simulated().map_or(Ok(()), |_| Err(io::ErrorKind::Unsupported.into()))
+        self.simulated()
+            .map_or(Ok(()), |_| Err(io::ErrorKind::Unsupported.into()))
     }
 }
 

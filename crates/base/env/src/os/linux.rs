@@ -29,7 +29,9 @@ pub(crate) fn file_system_sync_reports_errors() -> bool {
 
 /// Before Linux 5.8, `syncfs` fails only for a bad descriptor.
 fn syncfs_reports_errors(release: &str) -> bool {
-    let mut numbers = release.split(|c: char| !c.is_ascii_digit()).map(str::parse::<u32>);
+    let mut numbers = release
+        .split(|c: char| !c.is_ascii_digit())
+        .map(str::parse::<u32>);
     match (numbers.next(), numbers.next()) {
         (Some(Ok(major)), Some(Ok(minor))) => (major, minor) >= (5, 8),
         _ => false,
@@ -38,7 +40,12 @@ fn syncfs_reports_errors(release: &str) -> bool {
 
 /// Reads only what is in the page cache.
 pub(crate) fn read_cached(file: &File, bytes: &mut [u8], position: u64) -> Result<usize, Errno> {
-    rustix::io::preadv2(file, &mut [IoSliceMut::new(bytes)], position, ReadWriteFlags::NOWAIT)
+    rustix::io::preadv2(
+        file,
+        &mut [IoSliceMut::new(bytes)],
+        position,
+        ReadWriteFlags::NOWAIT,
+    )
 }
 
 pub(crate) fn disable_read_ahead(file: &File) {
@@ -66,7 +73,9 @@ pub(crate) fn created_ns(file: &File) -> Option<i128> {
     let stat = rustix::fs::statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::BTIME).ok()?;
     let created =
         i128::from(stat.stx_btime.tv_sec) * 1_000_000_000 + i128::from(stat.stx_btime.tv_nsec);
-    StatxFlags::from_bits_retain(stat.stx_mask).contains(StatxFlags::BTIME).then_some(created)
+    StatxFlags::from_bits_retain(stat.stx_mask)
+        .contains(StatxFlags::BTIME)
+        .then_some(created)
 }
 
 /// Makes writes to an open file bypass the page cache.
@@ -82,7 +91,10 @@ pub(crate) fn disable_direct_io(file: &File) -> io::Result<()> {
 }
 
 /// Opens the same file again to read it past the page cache. This works even if it has been renamed.
-#[expect(clippy::disallowed_methods, reason = "env may call the operating system")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "env may call the operating system"
+)]
 pub(crate) fn reopen_direct(file: &File) -> io::Result<File> {
     let flags = i32::try_from(OFlags::DIRECT.bits()).map_err(io::Error::other)?;
     let name = format!("/proc/self/fd/{}", file.as_raw_fd());
@@ -92,7 +104,12 @@ pub(crate) fn reopen_direct(file: &File) -> io::Result<File> {
 /// Writes, and lets the kernel hold back an incomplete packet.
 pub(crate) fn send_more(stream: &TcpStream, parts: &[IoSlice<'_>]) -> io::Result<usize> {
     let flags = SendFlags::MORE | SendFlags::NOSIGNAL;
-    Ok(rustix::net::sendmsg(stream, parts, &mut SendAncillaryBuffer::default(), flags)?)
+    Ok(rustix::net::sendmsg(
+        stream,
+        parts,
+        &mut SendAncillaryBuffer::default(),
+        flags,
+    )?)
 }
 
 pub(crate) fn send_file(
@@ -101,7 +118,12 @@ pub(crate) fn send_file(
     mut position: u64,
     len: usize,
 ) -> io::Result<usize> {
-    Ok(rustix::fs::sendfile(stream, file, Some(&mut position), len)?)
+    Ok(rustix::fs::sendfile(
+        stream,
+        file,
+        Some(&mut position),
+        len,
+    )?)
 }
 
 pub(crate) fn limit_unsent(socket: &impl AsFd, bytes: u32) {
@@ -145,8 +167,14 @@ mod tests {
         for release in ["5.8.0", "5.10.0-28-amd64\n", "6.1-rc1", "10.0.1"] {
             assert!(super::syncfs_reports_errors(release), "{release}");
         }
-        for release in ["5.7.19", "5.4.0-150-generic", "4.18.0-513.el8.x86_64", "6", "unknown", ""]
-        {
+        for release in [
+            "5.7.19",
+            "5.4.0-150-generic",
+            "4.18.0-513.el8.x86_64",
+            "6",
+            "unknown",
+            "",
+        ] {
             assert!(!super::syncfs_reports_errors(release), "{release}");
         }
     }
@@ -154,6 +182,9 @@ mod tests {
     #[test]
     fn huge_pages_are_off_in_the_process() {
         super::refuse_huge_pages().unwrap();
-        assert_eq!(rustix::thread::transparent_huge_pages_are_disabled(), Ok(true));
+        assert_eq!(
+            rustix::thread::transparent_huge_pages_are_disabled(),
+            Ok(true)
+        );
     }
 }

@@ -4,7 +4,10 @@
 //!
 //! It is meant for development. A restored directory can keep its creation time, and then passes
 //! for the original.
-#![expect(clippy::disallowed_methods, reason = "env may call the operating system")]
+#![expect(
+    clippy::disallowed_methods,
+    reason = "env may call the operating system"
+)]
 
 use std::fs::File;
 use std::io::{self, ErrorKind, IoSlice, Read};
@@ -46,7 +49,13 @@ pub(crate) fn allocate(_: &File, _position: u64, _len: u64) -> io::Result<()> {
 }
 
 pub(crate) fn created_ns(file: &File) -> Option<i128> {
-    let since_1970 = file.metadata().ok()?.created().ok()?.duration_since(UNIX_EPOCH).ok()?;
+    let since_1970 = file
+        .metadata()
+        .ok()?
+        .created()
+        .ok()?
+        .duration_since(UNIX_EPOCH)
+        .ok()?;
     since_1970.as_nanos().try_into().ok()
 }
 
@@ -116,14 +125,23 @@ mod tests {
         std::fs::write(root.join("file"), "0123456789").unwrap();
         let file = File::open(root.join("file")).unwrap();
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let near = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let near = TcpStream::connect(listener.local_addr().unwrap())
+            .await
+            .unwrap();
         let mut text = String::new();
         near.writable().await.unwrap();
         assert_eq!(send_more(&near, &[IoSlice::new(b"head ")]).unwrap(), 5);
         assert_eq!(send_file(&near, file.as_fd(), 3, 4).unwrap(), 4);
 
         drop(near);
-        listener.accept().await.unwrap().0.read_to_string(&mut text).await.unwrap();
+        listener
+            .accept()
+            .await
+            .unwrap()
+            .0
+            .read_to_string(&mut text)
+            .await
+            .unwrap();
         assert_eq!(text, "head 3456");
         std::fs::remove_dir_all(root).unwrap();
     }

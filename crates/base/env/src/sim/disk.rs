@@ -86,7 +86,10 @@ impl SimDisk {
     /// Creates an empty disk whose modification times come from this clock.
     #[must_use]
     pub fn with_clock(clock: Arc<SimClock>) -> SimDisk {
-        SimDisk { clock, ..SimDisk::default() }
+        SimDisk {
+            clock,
+            ..SimDisk::default()
+        }
     }
 
     /// Returns a handle of this simulated disk for a newly started process. The handle remembers the disk's generation, which each simulated crash increments. So after the next crash, a leftover thread of that process can no longer use the disk.
@@ -96,7 +99,13 @@ impl SimDisk {
         let sync_stall = self.sync_stall.clone();
         let read_stall = self.read_stall.clone();
         let clock = self.clock.clone();
-        SimDisk { state: self.state.clone(), sync_stall, read_stall, process_generation, clock }
+        SimDisk {
+            state: self.state.clone(),
+            sync_stall,
+            read_stall,
+            process_generation,
+            clock,
+        }
     }
 
     /// Fails with `EMFILE` if the limit on open files that a test has set is exceeded.
@@ -163,7 +172,11 @@ impl SimDisk {
             ..DiskState::default()
         };
         let clock = self.clock.clone();
-        SimDisk { state: Arc::new(Mutex::new(copy)), clock, ..SimDisk::default() }
+        SimDisk {
+            state: Arc::new(Mutex::new(copy)),
+            clock,
+            ..SimDisk::default()
+        }
     }
 }
 
@@ -267,9 +280,14 @@ impl Disk for SimDisk {
             if !state.watched_dirs.contains(path) {
                 self.check_open_file_limit(&state)?;
             }
-            let file_change_counts =
-                state.files.iter().map(|(inode, content)| (*inode, content.change_count()));
-            (state.namespace.change_count(), file_change_counts.collect::<BTreeMap<Inode, u64>>())
+            let file_change_counts = state
+                .files
+                .iter()
+                .map(|(inode, content)| (*inode, content.change_count()));
+            (
+                state.namespace.change_count(),
+                file_change_counts.collect::<BTreeMap<Inode, u64>>(),
+            )
         };
 
         self.sync_stall.wait(path);
@@ -282,7 +300,11 @@ impl Disk for SimDisk {
         for (inode, content) in &mut state.files {
             let change_count = file_change_counts.get(inode).copied().unwrap_or(0);
             // As on Linux, data whose write-back has failed never becomes durable.
-            if fails { content.forget_unsynced(change_count) } else { content.sync(change_count) }
+            if fails {
+                content.forget_unsynced(change_count)
+            } else {
+                content.sync(change_count)
+            }
         }
 
         if fails {
@@ -302,7 +324,9 @@ impl Disk for SimDisk {
         state.namespace.check_parent(to)?;
         // This counts the change, and fails it if a test has injected a fault.
         state.begin_atomic_change_at(from)?;
-        state.namespace.apply(NameChange::Rename(from.to_owned(), to.to_owned()));
+        state
+            .namespace
+            .apply(NameChange::Rename(from.to_owned(), to.to_owned()));
         Ok(())
     }
 
@@ -336,7 +360,9 @@ impl Disk for SimDisk {
     }
 
     fn exists(&self, path: &Path) -> bool {
-        let Ok(state) = self.lock_if_alive() else { return false };
+        let Ok(state) = self.lock_if_alive() else {
+            return false;
+        };
         path.parent().is_none() || state.namespace.get(path).is_some()
     }
 
@@ -360,11 +386,18 @@ impl Disk for SimDisk {
     fn space(&self, _path: &Path) -> io::Result<DiskSpace> {
         let state = self.lock_if_alive()?;
         let total = state.faults.capacity_bytes.unwrap_or(SPACE_BYTES);
-        Ok(DiskSpace { total, available: total.saturating_sub(state.used_bytes()) })
+        Ok(DiskSpace {
+            total,
+            available: total.saturating_sub(state.used_bytes()),
+        })
     }
 
     fn open_files_max(&self) -> usize {
-        self.state.lock().faults.open_files_max.unwrap_or(usize::MAX)
+        self.state
+            .lock()
+            .faults
+            .open_files_max
+            .unwrap_or(usize::MAX)
     }
 }
 

@@ -38,7 +38,10 @@ impl SimNet {
             }
         }
 
-        if listeners.get(&address).is_some_and(|listener| !listener.is_closed()) {
+        if listeners
+            .get(&address)
+            .is_some_and(|listener| !listener.is_closed())
+        {
             return Err(io::ErrorKind::AddrInUse.into());
         }
 
@@ -54,16 +57,24 @@ impl SimNet {
             return Err(io::ErrorKind::ConnectionRefused.into());
         };
         let (client_end, server_end) = duplex(PIPE_BYTES);
-        let port = self.last_port.fetch_add(1, Ordering::Relaxed).wrapping_add(1);
+        let port = self
+            .last_port
+            .fetch_add(1, Ordering::Relaxed)
+            .wrapping_add(1);
         let peer = SocketAddr::from(([127, 0, 0, 1], port));
-        listener.send((server_end, peer)).map_err(|_| io::ErrorKind::ConnectionRefused)?;
+        listener
+            .send((server_end, peer))
+            .map_err(|_| io::ErrorKind::ConnectionRefused)?;
         Ok(client_end)
     }
 }
 
 impl SimListener {
     pub(crate) async fn accept(&mut self) -> io::Result<(DuplexStream, SocketAddr)> {
-        self.incoming.recv().await.ok_or_else(|| io::ErrorKind::ConnectionAborted.into())
+        self.incoming
+            .recv()
+            .await
+            .ok_or_else(|| io::ErrorKind::ConnectionAborted.into())
     }
 
     pub(crate) fn address(&self) -> SocketAddr {

@@ -7,7 +7,12 @@ use super::*;
 #[tokio::test]
 async fn blocking_work_gives_its_result_or_its_panic() {
     assert_eq!(blocking(|| "done").await.unwrap(), "done");
-    assert!(blocking(|| -> u8 { panic!("planted") }).await.unwrap_err().is_panic());
+    assert!(
+        blocking(|| -> u8 { panic!("planted") })
+            .await
+            .unwrap_err()
+            .is_panic()
+    );
 }
 
 #[tokio::test]

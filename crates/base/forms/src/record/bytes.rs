@@ -21,7 +21,9 @@ pub(super) fn decode_bytes_field(
     name: &str,
     json: &RawValue,
 ) -> Result<(), String> {
-    let Some(text) = json_to_text(json)? else { return Ok(()) };
+    let Some(text) = json_to_text(json)? else {
+        return Ok(());
+    };
     let (field, encoding) = name.split_once('_').unwrap_or((name, ""));
     let is_string = json.get().starts_with('"');
     let decoded = match encoding {
@@ -30,12 +32,16 @@ pub(super) fn decode_bytes_field(
             .filter(|_| is_string)
             .ok_or_else(|| format!("{name} must be text of pairs of hexadecimal digits"))?,
         "base64" if !is_string => return Err(format!("{name} must be text")),
-        "base64" => STANDARD.decode(text).map_err(|error| format!("{name} is invalid: {error}"))?,
+        "base64" => STANDARD
+            .decode(text)
+            .map_err(|error| format!("{name} is invalid: {error}"))?,
         _ => text.into_bytes(),
     };
 
     match bytes.replace(decoded) {
-        Some(_) => Err(format!("give only one of {field}, {field}_base64 and {field}_hex")),
+        Some(_) => Err(format!(
+            "give only one of {field}, {field}_base64 and {field}_hex"
+        )),
         None => Ok(()),
     }
 }

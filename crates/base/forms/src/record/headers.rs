@@ -24,7 +24,8 @@ impl Headers {
             return Err(format!("a record may have {HEADERS_MAX} headers at most"));
         }
         let len = |bytes: &[u8]| u32::try_from(bytes.len()).map_err(|_| "a header is too large");
-        self.name_and_value_lengths.push((len(name.as_bytes())?, value.map(len).transpose()?));
+        self.name_and_value_lengths
+            .push((len(name.as_bytes())?, value.map(len).transpose()?));
         self.names.push_str(name);
         self.values.extend_from_slice(value.unwrap_or_default());
         Ok(())
@@ -34,11 +35,16 @@ impl Headers {
     pub fn iter(&self) -> impl Iterator<Item = (&str, Option<&[u8]>)> {
         let mut names = self.names.as_str();
         let mut values = self.values.as_slice();
-        self.name_and_value_lengths.iter().map(move |&(name_len, value_len)| {
-            let name;
-            (name, names) = names.split_at(name_len as usize);
-            (name, value_len.and_then(|len| values.split_off(..len as usize)))
-        })
+        self.name_and_value_lengths
+            .iter()
+            .map(move |&(name_len, value_len)| {
+                let name;
+                (name, names) = names.split_at(name_len as usize);
+                (
+                    name,
+                    value_len.and_then(|len| values.split_off(..len as usize)),
+                )
+            })
     }
 }
 
@@ -62,7 +68,8 @@ impl<'de> Visitor<'de> for Headers {
     fn visit_map<A: MapAccess<'de>>(mut self, mut fields: A) -> Result<Headers, A::Error> {
         while let Some((name, json)) = fields.next_entry::<String, _>()? {
             let value = json_to_text(json).map_err(A::Error::custom)?;
-            self.push(&name, value.as_deref().map(str::as_bytes)).map_err(A::Error::custom)?;
+            self.push(&name, value.as_deref().map(str::as_bytes))
+                .map_err(A::Error::custom)?;
         }
         Ok(self)
     }
@@ -70,7 +77,8 @@ impl<'de> Visitor<'de> for Headers {
     fn visit_seq<A: SeqAccess<'de>>(mut self, mut list: A) -> Result<Headers, A::Error> {
         while let Some(HeaderEntry { name, value }) = list.next_element()? {
             let name = name.ok_or_else(|| A::Error::custom("a header in a list has no name"))?;
-            self.push(&name, value.as_deref()).map_err(A::Error::custom)?;
+            self.push(&name, value.as_deref())
+                .map_err(A::Error::custom)?;
         }
         Ok(self)
     }
@@ -102,7 +110,9 @@ impl<'de> Visitor<'de> for HeaderEntry {
                 "value" | "value_base64" | "value_hex" => {
                     decode_bytes_field(&mut self.value, &field, json)
                 }
-                _ => Err(format!("a header has '{field:.60}'; there are name and value")),
+                _ => Err(format!(
+                    "a header has '{field:.60}'; there are name and value"
+                )),
             };
             result.map_err(A::Error::custom)?;
         }

@@ -20,25 +20,48 @@ fn all_forms_give_the_same_record() {
             "headers": [{"name": "a", "value": 1}, {"name": "é"}, {"name": "", "value": ""}]}"#,
     ] {
         let draft = read(json).unwrap();
-        assert_eq!((draft.key, draft.value), (Some(b"7".into()), Some(vec![255, 0])), "{json}");
-        assert_eq!((draft.partition, draft.timestamp), (Some(3), Some(1_700_000_000_000)));
+        assert_eq!(
+            (draft.key, draft.value),
+            (Some(b"7".into()), Some(vec![255, 0])),
+            "{json}"
+        );
+        assert_eq!(
+            (draft.partition, draft.timestamp),
+            (Some(3), Some(1_700_000_000_000))
+        );
         let headers: Vec<_> = draft.headers.iter().collect();
-        assert_eq!(headers, [("a", Some(&b"1"[..])), ("é", None), ("", Some(b""))], "{json}");
+        assert_eq!(
+            headers,
+            [("a", Some(&b"1"[..])), ("é", None), ("", Some(b""))],
+            "{json}"
+        );
     }
 }
 
 #[test]
 fn json_stays_as_it_was_typed() {
     let value = r#"{"wei": 25000000000000000001, "price": 1.10, "far": 1e999}"#;
-    assert_eq!(read(&format!(r#"{{"value": {value}}}"#)).unwrap().value.unwrap(), value.as_bytes());
+    assert_eq!(
+        read(&format!(r#"{{"value": {value}}}"#))
+            .unwrap()
+            .value
+            .unwrap(),
+        value.as_bytes()
+    );
 }
 
 #[test]
 fn what_cannot_be_a_record_is_refused() {
-    let many = format!(r#"{{"headers": {{{}"": 0}}}}"#, r#""": 0,"#.repeat(HEADERS_MAX));
+    let many = format!(
+        r#"{{"headers": {{{}"": 0}}}}"#,
+        r#""": 0,"#.repeat(HEADERS_MAX)
+    );
     for (json, part) in [
         (r#"{"partition": 1.5}"#, "partition must be"),
-        (r#"{"timestamp": "now"}"#, "timestamp 'now' is not understood"),
+        (
+            r#"{"timestamp": "now"}"#,
+            "timestamp 'now' is not understood",
+        ),
         (r#"{"timestamp": "2023-11-14"}"#, "has no time zone"),
         (r#"{"timestamp": 1.5}"#, "timestamp must be"),
         (r#"{"headers": 5}"#, "headers as an object or a list"),

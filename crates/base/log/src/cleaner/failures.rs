@@ -52,7 +52,10 @@ impl CompactionFailures {
         now: Duration,
     ) {
         let (topic, partition) = key.clone();
-        let earlier_attempts = self.0.get(&key).map_or(0, |failed_log| failed_log.failure.attempts);
+        let earlier_attempts = self
+            .0
+            .get(&key)
+            .map_or(0, |failed_log| failed_log.failure.attempts);
         if earlier_attempts == 0 {
             tracing::error!(
                 topic, partition, %error,
@@ -60,12 +63,24 @@ impl CompactionFailures {
             );
         }
 
-        let backoff =
-            BACKOFF_MIN.saturating_mul(2_u32.saturating_pow(earlier_attempts)).min(BACKOFF_MAX);
+        let backoff = BACKOFF_MIN
+            .saturating_mul(2_u32.saturating_pow(earlier_attempts))
+            .min(BACKOFF_MAX);
         let attempts = earlier_attempts.saturating_add(1);
-        let failure = CompactionFailure { topic, partition, attempts, error: error.to_string() };
-        self.0
-            .insert(key, FailedLog { log: Arc::downgrade(log), failure, retry_at: now + backoff });
+        let failure = CompactionFailure {
+            topic,
+            partition,
+            attempts,
+            error: error.to_string(),
+        };
+        self.0.insert(
+            key,
+            FailedLog {
+                log: Arc::downgrade(log),
+                failure,
+                retry_at: now + backoff,
+            },
+        );
     }
 
     pub fn clear(&mut self, key: &TopicPartition) {
@@ -74,7 +89,9 @@ impl CompactionFailures {
 
     /// Whether the log's last compaction has failed and its backoff is not over. Keeps the log from being closed as idle meanwhile, because only open logs are compacted. Forgets the failure of a log that was closed.
     pub fn is_backing_off(&mut self, key: &TopicPartition, now: Duration) -> bool {
-        let Some(failed_log) = self.0.get(key) else { return false };
+        let Some(failed_log) = self.0.get(key) else {
+            return false;
+        };
         let Some(log) = failed_log.log_if_open() else {
             self.clear(key);
             return false;
@@ -85,7 +102,11 @@ impl CompactionFailures {
     }
 
     pub fn current(&mut self) -> Vec<CompactionFailure> {
-        self.0.retain(|_, failed_log| failed_log.log_if_open().is_some());
-        self.0.values().map(|failed_log| failed_log.failure.clone()).collect()
+        self.0
+            .retain(|_, failed_log| failed_log.log_if_open().is_some());
+        self.0
+            .values()
+            .map(|failed_log| failed_log.failure.clone())
+            .collect()
     }
 }

@@ -13,7 +13,10 @@ use crate::{AppendOrigin, CleanupPolicy, LogConfig};
 fn config() -> LogConfig {
     LogConfig {
         segment_bytes: 200,
-        cleanup: CleanupPolicy { delete: false, compact: true },
+        cleanup: CleanupPolicy {
+            delete: false,
+            compact: true,
+        },
         ..LogConfig::default()
     }
 }
@@ -23,7 +26,8 @@ fn fill(bench: &Bench, log: &Log, batches: usize) {
         let mut builder = BatchBuilder::new(Codec::None);
         builder.push(bench.now(), Some(b"key"), Some(b"a value"), &[]);
         let bytes = builder.build().unwrap();
-        log.append_as_leader(&bytes, LeaderEpoch(0), AppendOrigin::Client).unwrap();
+        log.append_as_leader(&bytes, LeaderEpoch(0), AppendOrigin::Client)
+            .unwrap();
     }
     log.sync().unwrap();
 }
@@ -39,7 +43,11 @@ fn candidate(topic: &str, log: &Arc<Log>) -> CleanerCandidate {
 }
 
 fn round(cleaner: &Cleaner, candidates: &[CleanerCandidate]) -> Option<String> {
-    match cleaner.compact_next(candidates.to_vec(), &CompactionConfig::default(), &Unthrottled) {
+    match cleaner.compact_next(
+        candidates.to_vec(),
+        &CompactionConfig::default(),
+        &Unthrottled,
+    ) {
         CleanerOutcome::NothingDue => None,
         CleanerOutcome::Done(chosen, _) => Some(chosen.topic.to_string()),
         CleanerOutcome::Failed(chosen, error) => Some(format!("{}: {error}", chosen.topic)),
@@ -49,7 +57,10 @@ fn round(cleaner: &Cleaner, candidates: &[CleanerCandidate]) -> Option<String> {
 #[test]
 fn the_dirtiest_log_is_compacted_first_and_progress_is_saved() {
     let bench = Bench::new(config());
-    let other = bench.dir.open_log("u", 0, Uuid::from_u128(8), config()).unwrap();
+    let other = bench
+        .dir
+        .open_log("u", 0, Uuid::from_u128(8), config())
+        .unwrap();
     let cleaner = Cleaner::open(&bench.sim.env(), &bench.dir);
     fill(&bench, &bench.log, 10);
     fill(&bench, &other, 10);
@@ -63,7 +74,10 @@ fn the_dirtiest_log_is_compacted_first_and_progress_is_saved() {
 
     let path = bench.dir.path().join("cleaner-offset-checkpoint");
     let text = bench.sim.env().disk.read(&path, 1000).unwrap();
-    assert!(text.starts_with(b"0\n3\nt 0 12\nu 0 8\n#crc32c 0 "), "{text:?}");
+    assert!(
+        text.starts_with(b"0\n3\nt 0 12\nu 0 8\n#crc32c 0 "),
+        "{text:?}"
+    );
     bench.dir.close().unwrap();
     let Bench { sim, dir, log } = bench;
     drop((dir, log));
@@ -79,7 +93,10 @@ fn the_dirtiest_log_is_compacted_first_and_progress_is_saved() {
 
 #[test]
 fn a_log_below_the_dirty_ratio_is_compacted_after_the_maximum_lag() {
-    let bench = Bench::new(LogConfig { max_compaction_lag_ms: 60_000, ..config() });
+    let bench = Bench::new(LogConfig {
+        max_compaction_lag_ms: 60_000,
+        ..config()
+    });
     let cleaner = Cleaner::open(&bench.sim.env(), &bench.dir);
     fill(&bench, &bench.log, 10);
     bench.log.set_config(LogConfig {
@@ -90,13 +107,19 @@ fn a_log_below_the_dirty_ratio_is_compacted_after_the_maximum_lag() {
     assert_eq!(round(&cleaner, &[candidate("t", &bench.log)]), None);
 
     bench.sim.clock.advance(Duration::from_secs(61));
-    assert_eq!(round(&cleaner, &[candidate("t", &bench.log)]).as_deref(), Some("t"));
+    assert_eq!(
+        round(&cleaner, &[candidate("t", &bench.log)]).as_deref(),
+        Some("t")
+    );
 }
 
 #[test]
 fn a_damaged_log_is_skipped_and_the_others_are_compacted() {
     let bench = Bench::new(config());
-    let other = bench.dir.open_log("u", 0, Uuid::from_u128(8), config()).unwrap();
+    let other = bench
+        .dir
+        .open_log("u", 0, Uuid::from_u128(8), config())
+        .unwrap();
     let cleaner = Cleaner::open(&bench.sim.env(), &bench.dir);
     fill(&bench, &bench.log, 10);
     fill(&bench, &other, 4);
@@ -123,7 +146,9 @@ fn a_failed_compaction_is_repeated_with_growing_pauses_and_reported_until_it_wor
     let mut attempts = Vec::new();
     for second in 0..40 {
         round(&cleaner, &one);
-        let [failure] = &cleaner.failures()[..] else { panic!("no failure after {second} s") };
+        let [failure] = &cleaner.failures()[..] else {
+            panic!("no failure after {second} s")
+        };
         if usize::try_from(failure.attempts).unwrap() > attempts.len() {
             attempts.push(second);
         }
@@ -133,7 +158,11 @@ fn a_failed_compaction_is_repeated_with_growing_pauses_and_reported_until_it_wor
 
     bench.sim.disk.fail_reads(false);
     bench.sim.clock.advance(Duration::from_secs(40));
-    assert_eq!(round(&cleaner, &one).as_deref(), Some("t"), "compaction has stopped for good");
+    assert_eq!(
+        round(&cleaner, &one).as_deref(),
+        Some("t"),
+        "compaction has stopped for good"
+    );
     assert_eq!(cleaner.failures(), []);
 }
 
@@ -161,7 +190,10 @@ fn damaged_records_are_quarantined_and_skipped_by_the_next_run() {
 
     let one = [candidate("t", &bench.log)];
     let failed = round(&cleaner, &one).unwrap();
-    assert!(failed.starts_with("t: ") && failed.contains("is damaged"), "{failed}");
+    assert!(
+        failed.starts_with("t: ") && failed.contains("is damaged"),
+        "{failed}"
+    );
     assert!(cleaner.failures().is_empty());
     assert_eq!(bench.log.damaged_ranges().len(), 1);
     assert_eq!(round(&cleaner, &one).as_deref(), Some("t"));
@@ -175,5 +207,8 @@ fn a_damaged_checkpoint_only_costs_a_run() {
     bench.sim.env().disk.replace(&path, b"0\nnonsense").unwrap();
     let cleaner = Cleaner::open(&bench.sim.env(), &bench.dir);
     fill(&bench, &bench.log, 10);
-    assert_eq!(round(&cleaner, &[candidate("t", &bench.log)]).as_deref(), Some("t"));
+    assert_eq!(
+        round(&cleaner, &[candidate("t", &bench.log)]).as_deref(),
+        Some("t")
+    );
 }

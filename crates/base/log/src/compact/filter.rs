@@ -176,8 +176,10 @@ impl<'a> BatchFilter<'a> {
             }
             RecordSelection::LatestPerKey(_) => has_no_live_records,
         };
-        let delete_horizon =
-            header.attributes.has_delete_horizon().then_some(header.base_timestamp);
+        let delete_horizon = header
+            .attributes
+            .has_delete_horizon()
+            .then_some(header.base_timestamp);
         let retained_from = Offset(self.tombstones_retained_from.load(Ordering::Acquire));
         let borders_epoch = self.borders_epoch_change(header, retained_from);
         let is_needed_by_replica = borders_epoch || header.last_offset() >= retained_from;
@@ -199,7 +201,11 @@ impl<'a> BatchFilter<'a> {
 
         let section = UncompressedRecords::from_batch(batch, self.decompressed_bytes_max)
             .map_err(|error| error.to_string())?;
-        let tombstones = if is_past_horizon { Tombstones::Discard } else { Tombstones::Retain };
+        let tombstones = if is_past_horizon {
+            Tombstones::Discard
+        } else {
+            Tombstones::Retain
+        };
         self.select_records(batch, &section, tombstones)?;
         if self.retained.count == 0 {
             return Ok(if keeps_header {
@@ -209,25 +215,32 @@ impl<'a> BatchFilter<'a> {
             });
         }
         if delete_horizon.is_none() && (self.retained.has_tombstone || is_control) {
-            return Ok(BatchAction::Rewrite(self.rewrite_with_delete_horizon(header, &section)?));
+            return Ok(BatchAction::Rewrite(
+                self.rewrite_with_delete_horizon(header, &section)?,
+            ));
         }
         if self.retained.count == header.record_count {
             return Ok(BatchAction::Retain);
         }
-        Ok(BatchAction::Rewrite(self.rewrite_with_retained_records(header, &section)?))
+        Ok(BatchAction::Rewrite(
+            self.rewrite_with_retained_records(header, &section)?,
+        ))
     }
 
     /// Whether this batch begins or ends where the leader epoch changes, at `from` or later.
     fn borders_epoch_change(&self, header: &BatchHeader, from: Offset) -> bool {
         let is_change =
             |offset: &Offset| *offset >= from && self.epoch_changes.binary_search(offset).is_ok();
-        [header.base_offset, header.next_offset()].iter().any(is_change)
+        [header.base_offset, header.next_offset()]
+            .iter()
+            .any(is_change)
     }
 
     /// Whether this batch carries its producer's last sequence number or epoch, so that compaction must retain its header even without records.
     fn is_last_of_producer(&self, header: &BatchHeader) -> bool {
-        let last_batch =
-            header.producer_id.and_then(|producer| self.last_batch_by_producer.get(&producer));
+        let last_batch = header
+            .producer_id
+            .and_then(|producer| self.last_batch_by_producer.get(&producer));
         match last_batch {
             Some((_, Some(offset))) => *offset == header.last_offset(),
             // The producer has no data batch, so only a marker preserves its epoch.
@@ -286,7 +299,9 @@ impl<'a> BatchFilter<'a> {
                     }
                     RecordSelection::LatestPerKey(key_map) => {
                         let is_latest = |key| {
-                            key_map.get(key).is_none_or(|last_offset| record.offset >= last_offset)
+                            key_map
+                                .get(key)
+                                .is_none_or(|last_offset| record.offset >= last_offset)
                         };
                         is_control
                             || (record.key.is_some_and(is_latest)
@@ -326,7 +341,11 @@ impl<'a> BatchFilter<'a> {
             records.extend_from_slice(section.get(byte_range.clone()).unwrap_or_default());
         }
         let max_timestamp = self.retained_max_timestamp(header);
-        let header = BatchHeader { record_count: self.retained.count, max_timestamp, ..*header };
+        let header = BatchHeader {
+            record_count: self.retained.count,
+            max_timestamp,
+            ..*header
+        };
         let codec = header.codec();
         recompress_section(
             &Batch { header, bytes: &[] },
@@ -365,7 +384,10 @@ impl<'a> BatchFilter<'a> {
                 builder.push_record(record.timestamp(header), &record);
             }
         }
-        builder.build().map(|bytes| bytes.to_vec()).map_err(|error| error.to_string())
+        builder
+            .build()
+            .map(|bytes| bytes.to_vec())
+            .map_err(|error| error.to_string())
     }
 }
 
@@ -373,7 +395,12 @@ impl<'a> BatchFilter<'a> {
 fn encode_empty_batch(header: &BatchHeader) -> Result<Vec<u8>, String> {
     let attributes = header.attributes.with_delete_horizon(false);
     let base_timestamp = Timestamp::NONE;
-    let header = BatchHeader { record_count: 0, attributes, base_timestamp, ..*header };
+    let header = BatchHeader {
+        record_count: 0,
+        attributes,
+        base_timestamp,
+        ..*header
+    };
     recompress_section(&Batch { header, bytes: &[] }, Codec::None, None, &[])
         .map_err(|error| error.to_string())
 }
@@ -386,5 +413,9 @@ pub(super) fn count_needed_offsets(header: &BatchHeader, needed: &OffsetSet) -> 
     let offsets = header.base_offset..header.next_offset();
     let overlap_len =
         |range: &Range<Offset>| range.end.min(offsets.end) - range.start.max(offsets.start);
-    needed.overlapping(&offsets).map(overlap_len).sum::<i64>().unsigned_abs()
+    needed
+        .overlapping(&offsets)
+        .map(overlap_len)
+        .sum::<i64>()
+        .unsigned_abs()
 }

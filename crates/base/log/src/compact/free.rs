@@ -90,35 +90,53 @@ impl Log {
         let end = all_segments
             .partition_point(|segment| segment.end().next_offset <= limit)
             .min(sealed_count);
-        let begin =
-            all_segments.partition_point(|segment| segment.end().next_offset <= log_start).min(end);
+        let begin = all_segments
+            .partition_point(|segment| segment.end().next_offset <= log_start)
+            .min(end);
         let segments = &all_segments[begin..end];
 
         let to_error =
             |error: LogError| self.explain_by_segment_change(&all_segments, error.into());
-        let groups = self.group_sparse_segments(segments, needed_offsets).map_err(to_error)?;
+        let groups = self
+            .group_sparse_segments(segments, needed_offsets)
+            .map_err(to_error)?;
         // A log with quarantined records is left alone, because the marker of an aborted transaction may be among them.
         let has_damage = self.quarantine.load().is_some();
-        let mut stats = CompactionStats { start_offset: log_start, ..CompactionStats::default() };
+        let mut stats = CompactionStats {
+            start_offset: log_start,
+            ..CompactionStats::default()
+        };
         if groups.is_empty() || has_damage {
             return Ok(stats);
         }
 
-        let TransactionScan { aborted, decided_end } = self
+        let TransactionScan {
+            aborted,
+            decided_end,
+        } = self
             .scan_transactions(segments, &all_segments[end..], committed_end)
             .map_err(to_error)?;
         let config = self.config();
         // A replica that is away may still need the transaction markers.
         let retain_all_markers = AtomicI64::new(0);
-        let mut meter = IoMeter { throttle, unreported_bytes: 0, bytes_read: 0 };
+        let mut meter = IoMeter {
+            throttle,
+            unreported_bytes: 0,
+            bytes_read: 0,
+        };
 
         for group in groups {
-            let (Some(first), Some(last)) = (group.first(), group.last()) else { continue };
+            let (Some(first), Some(last)) = (group.first(), group.last()) else {
+                continue;
+            };
             let offsets = first.base_offset..last.end().next_offset;
             if offsets.end > decided_end {
                 break;
             }
-            self.compaction.removed_offsets.lock().extend(needed_offsets.gaps(&offsets));
+            self.compaction
+                .removed_offsets
+                .lock()
+                .extend(needed_offsets.gaps(&offsets));
 
             let selection = RecordSelection::Offsets(needed_offsets);
             let mut filter =
@@ -130,7 +148,10 @@ impl Log {
             stats.end_offset = offsets.end;
             self.replace_segments(group, &cleaned, &config)?;
         }
-        Ok(CompactionStats { bytes_read: meter.bytes_read, ..stats })
+        Ok(CompactionStats {
+            bytes_read: meter.bytes_read,
+            ..stats
+        })
     }
 
     /// Groups consecutive segments that are worth rewriting, because less than half of their bytes belong to `needed_offsets`. Small segments are merged with such neighbours. The needed records of each group fit into one segment.
@@ -161,7 +182,9 @@ impl Log {
             }
         }
         let sparse_groups = groups.into_iter().filter(|(_, usage)| usage.is_sparse());
-        Ok(sparse_groups.map(|(indexes, _)| &segments[indexes]).collect())
+        Ok(sparse_groups
+            .map(|(indexes, _)| &segments[indexes])
+            .collect())
     }
 
     /// Estimates from a segment's batch headers how many of its bytes belong to `needed_offsets`. A segment that is damaged, below the log start or needed as a whole counts as fully needed, and is not read.
@@ -178,10 +201,16 @@ impl Log {
             || segment.has_damage()
             || needed_offsets.gaps(&offsets).next().is_none()
         {
-            return Ok(SegmentUsage { bytes, needed_bytes: bytes });
+            return Ok(SegmentUsage {
+                bytes,
+                needed_bytes: bytes,
+            });
         }
 
-        let mut usage = SegmentUsage { bytes, needed_bytes: 0 };
+        let mut usage = SegmentUsage {
+            bytes,
+            needed_bytes: 0,
+        };
         let segments = std::slice::from_ref(segment);
         for_each_header(
             &*self.env.disk,

@@ -115,8 +115,15 @@ impl KeyMap {
     /// Hashes a key. The result is valid until the next call to [`KeyMap::try_reserve`].
     pub fn hash_key(&self, key: &[u8]) -> HashedKey {
         let (first, second) = hash(self.secret, key);
-        let words = [low_32_bits(first), low_32_bits(first >> 32), low_32_bits(second)];
-        HashedKey { home_slot: home_slot_of(first, self.slots.len()), hash_words: words }
+        let words = [
+            low_32_bits(first),
+            low_32_bits(first >> 32),
+            low_32_bits(second),
+        ];
+        HashedKey {
+            home_slot: home_slot_of(first, self.slots.len()),
+            hash_words: words,
+        }
     }
 
     /// Loads the slots of several keys into the cache at once. Without this, every lookup would
@@ -128,9 +135,15 @@ impl KeyMap {
 
     /// Records that the last record of `key` so far is at `offset`.
     pub fn put(&mut self, key: HashedKey, offset: Offset) {
-        let Ok(relative_offset) = u32::try_from(offset - self.start_offset) else { return };
-        let Some(slot_index) = self.find_slot(key) else { return };
-        let Some(slot) = self.slots.get_mut(slot_index) else { return };
+        let Ok(relative_offset) = u32::try_from(offset - self.start_offset) else {
+            return;
+        };
+        let Some(slot_index) = self.find_slot(key) else {
+            return;
+        };
+        let Some(slot) = self.slots.get_mut(slot_index) else {
+            return;
+        };
         // The last word of a slot is the relative offset plus one, or 0 if the slot is free.
         self.key_count += usize::from(slot[3] == 0);
         let [first, second, third] = key.hash_words;
@@ -160,7 +173,13 @@ impl KeyMap {
     }
 
     /// Finds by linear probing the index of the slot that holds the key, or of the free slot where it belongs. A slot has three words of the hash, and a fourth that is 0 if the slot is free.
-    fn find_slot(&self, HashedKey { home_slot, hash_words }: HashedKey) -> Option<usize> {
+    fn find_slot(
+        &self,
+        HashedKey {
+            home_slot,
+            hash_words,
+        }: HashedKey,
+    ) -> Option<usize> {
         let is_match_or_free = |(_, slot): &(usize, &Slot)| {
             slot[3] == 0
                 || (slot[0] == hash_words[0]
@@ -168,10 +187,18 @@ impl KeyMap {
                     && slot[2] == hash_words[2])
         };
         let (before, after) = self.slots.split_at_checked(home_slot)?;
-        let slot_index =
-            after.iter().enumerate().find(is_match_or_free).map(|(index, _)| index + home_slot);
-        slot_index
-            .or_else(|| before.iter().enumerate().find(is_match_or_free).map(|(index, _)| index))
+        let slot_index = after
+            .iter()
+            .enumerate()
+            .find(is_match_or_free)
+            .map(|(index, _)| index + home_slot);
+        slot_index.or_else(|| {
+            before
+                .iter()
+                .enumerate()
+                .find(is_match_or_free)
+                .map(|(index, _)| index)
+        })
     }
 }
 
@@ -218,7 +245,10 @@ mod tests {
 
     #[test]
     fn the_last_offset_of_each_key_is_found() {
-        let size = KeyMapLimits { bytes_max: 1 << 20, load_factor: 0.9 };
+        let size = KeyMapLimits {
+            bytes_max: 1 << 20,
+            load_factor: 0.9,
+        };
         let mut map = KeyMap::new(size, SECRET, Offset(1000), Offset(50_000));
         let mut model = BTreeMap::new();
         for n in 0..40_000_i64 {
@@ -231,14 +261,21 @@ mod tests {
 
         assert_eq!(map.len(), model.len());
         for (key, offset) in &model {
-            assert_eq!(map.get(map.hash_key(key.as_bytes())), Some(*offset), "{key}");
+            assert_eq!(
+                map.get(map.hash_key(key.as_bytes())),
+                Some(*offset),
+                "{key}"
+            );
         }
         assert_eq!(map.get(map.hash_key(b"never written")), None);
     }
 
     #[test]
     fn a_full_map_says_so_and_still_finds() {
-        let size = KeyMapLimits { bytes_max: 100 * SLOT_BYTES, load_factor: 0.9 };
+        let size = KeyMapLimits {
+            bytes_max: 100 * SLOT_BYTES,
+            load_factor: 0.9,
+        };
         let mut map = KeyMap::new(size, SECRET, Offset(0), Offset(1_000_000));
         let mut entered = 0_i64;
         while map.try_reserve(1, Offset(entered)) {
@@ -255,16 +292,28 @@ mod tests {
 
     #[test]
     fn one_batch_always_fits_and_the_offsets_have_a_limit() {
-        let size = KeyMapLimits { bytes_max: 1, load_factor: 0.9 };
+        let size = KeyMapLimits {
+            bytes_max: 1,
+            load_factor: 0.9,
+        };
         let mut map = KeyMap::new(size, SECRET, Offset(0), Offset(1_000_000));
         assert!(map.try_reserve(5000, Offset(4999)));
         for n in 0..5000_i64 {
             map.put(map.hash_key(&n.to_be_bytes()), Offset(n));
         }
-        assert_eq!(map.get(map.hash_key(&77_i64.to_be_bytes())), Some(Offset(77)));
-        assert!(!map.try_reserve(1, Offset(5000)), "only the first batch may exceed the limit");
+        assert_eq!(
+            map.get(map.hash_key(&77_i64.to_be_bytes())),
+            Some(Offset(77))
+        );
+        assert!(
+            !map.try_reserve(1, Offset(5000)),
+            "only the first batch may exceed the limit"
+        );
 
-        let size = KeyMapLimits { bytes_max: 1 << 20, load_factor: 0.9 };
+        let size = KeyMapLimits {
+            bytes_max: 1 << 20,
+            load_factor: 0.9,
+        };
         let mut map = KeyMap::new(size, SECRET, Offset(5), Offset(1 << 40));
         assert!(map.try_reserve(1, Offset(5 + i64::from(u32::MAX) - 1)));
         assert!(!map.try_reserve(1, Offset(5 + i64::from(u32::MAX))));

@@ -25,7 +25,10 @@ impl IoMeter<'_> {
         if self.unreported_bytes < STEP_BYTES {
             return Ok(());
         }
-        if self.throttle.continue_after(std::mem::take(&mut self.unreported_bytes)) {
+        if self
+            .throttle
+            .continue_after(std::mem::take(&mut self.unreported_bytes))
+        {
             Ok(())
         } else {
             Err(CompactionError::Stopped)

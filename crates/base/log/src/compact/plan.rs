@@ -33,10 +33,17 @@ pub struct CleanableRange {
 impl CleanableRange {
     /// The dirty share of the bytes.
     #[must_use]
-    #[expect(clippy::cast_precision_loss, reason = "a ratio needs no more precision")]
+    #[expect(
+        clippy::cast_precision_loss,
+        reason = "a ratio needs no more precision"
+    )]
     pub fn dirty_ratio(&self) -> f64 {
         let total_bytes = self.clean_bytes + self.dirty_bytes;
-        if total_bytes == 0 { 0.0 } else { self.dirty_bytes as f64 / total_bytes as f64 }
+        if total_bytes == 0 {
+            0.0
+        } else {
+            self.dirty_bytes as f64 / total_bytes as f64
+        }
     }
 
     /// Whether the log should be compacted, given `min.cleanable.dirty.ratio`.
@@ -53,16 +60,22 @@ impl Log {
         let now_ms = self.env.clock.wall_ms();
         let log_start = self.log_start();
         let segments = self.segments.load_full();
-        let Some((active, sealed)) = segments.split_last() else { return Err(LogError::Closed) };
+        let Some((active, sealed)) = segments.split_last() else {
+            return Err(LogError::Closed);
+        };
 
         // An earlier compaction skipped a damaged segment. Once that is repaired, the whole log counts as dirty again.
         let is_repaired =
             self.has_skipped_damage() && !sealed.iter().any(|segment| segment.has_damage());
-        let cleaned_end = self.cleaned_end().filter(|end| *end <= self.log_end() && !is_repaired);
+        let cleaned_end = self
+            .cleaned_end()
+            .filter(|end| *end <= self.log_end() && !is_repaired);
         let first_dirty = cleaned_end.unwrap_or(log_start).max(log_start);
         let open_transaction = self.first_open_transaction().unwrap_or(Offset::MAX);
-        let offset_limit =
-            limit.min(self.durable_end()).min(open_transaction).min(active.base_offset);
+        let offset_limit = limit
+            .min(self.durable_end())
+            .min(open_transaction)
+            .min(active.base_offset);
 
         let mut cleanable = CleanableRange {
             first_dirty,

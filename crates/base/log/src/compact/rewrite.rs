@@ -68,12 +68,20 @@ impl Log {
             aborted.iter().filter(ends_in_group).copied().collect();
         aborted.sort_by_key(|entry| entry.transaction.marker_offset);
 
-        let result =
-            self.write_filtered_batches(&path, group, filter, config, meter).and_then(|output| {
-                Ok(finish_cleaned_segment(disk, &self.dir, &path, output, end_offset, aborted)?)
+        let result = self
+            .write_filtered_batches(&path, group, filter, config, meter)
+            .and_then(|output| {
+                Ok(finish_cleaned_segment(
+                    disk, &self.dir, &path, output, end_offset, aborted,
+                )?)
             });
         if result.is_err() {
-            for extension in [names::LOG, names::INDEX, names::TIME_INDEX, names::TXN_INDEX] {
+            for extension in [
+                names::LOG,
+                names::INDEX,
+                names::TIME_INDEX,
+                names::TXN_INDEX,
+            ] {
                 // The next start removes what is left.
                 let _ = files::remove(disk, &cleaned_path(&self.dir, first.base_offset, extension));
             }
@@ -92,7 +100,9 @@ impl Log {
     ) -> Result<CleanedSegmentWriter, CompactionError> {
         let disk = &*self.env.disk;
         let cache = Mutex::new(SegmentCache::default());
-        let base_offset = group.first().map_or(Offset::ZERO, |first| first.base_offset);
+        let base_offset = group
+            .first()
+            .map_or(Offset::ZERO, |first| first.base_offset);
         let mut output =
             CleanedSegmentWriter::create(disk, path, base_offset, config.index_interval_bytes)?;
         for (index, segment) in group.iter().enumerate() {
@@ -104,8 +114,9 @@ impl Log {
             let is_last_segment = index + 1 == group.len();
             let mut walk = segment.batches(&*file, 0, segment_end.size);
             let mut previous_end = segment.base_offset;
-            while let Some((position, batch)) =
-                walk.next().map_err(|error| error.into_log_error(&source_path, previous_end))?
+            while let Some((position, batch)) = walk
+                .next()
+                .map_err(|error| error.into_log_error(&source_path, previous_end))?
             {
                 let header = batch.header;
                 check_base_offset(segment, &header, position, previous_end)?;
@@ -116,12 +127,14 @@ impl Log {
                 let end_position = u64::from(position) + size as u64;
                 let is_last = is_last_segment && end_position == u64::from(segment_end.size);
                 let action =
-                    filter.filter_batch(&batch, is_last).map_err(|what| LogError::Damaged {
-                        path: source_path.clone(),
-                        position: u64::from(position),
-                        offset: header.base_offset,
-                        what,
-                    })?;
+                    filter
+                        .filter_batch(&batch, is_last)
+                        .map_err(|what| LogError::Damaged {
+                            path: source_path.clone(),
+                            position: u64::from(position),
+                            offset: header.base_offset,
+                            what,
+                        })?;
 
                 let bytes_written = match &action {
                     BatchAction::Retain => output.append_batch(batch.bytes)?,
@@ -184,7 +197,10 @@ impl CleanedSegmentWriter {
 
         let header = BatchHeader::parse(batch).map_err(|error| damage_error(error.to_string()))?;
         if header.base_offset < segment_end.next_offset {
-            return Err(damage_error(format!("the next batch has offset {}", header.base_offset)));
+            return Err(damage_error(format!(
+                "the next batch has offset {}",
+                header.base_offset
+            )));
         }
 
         let size = u64::from(segment_end.size) + batch.len() as u64;
@@ -192,7 +208,10 @@ impl CleanedSegmentWriter {
             return Err(damage_error("a segment holds at most 2 GiB".to_owned()));
         }
 
-        self.segment.publish(&[BatchSummary::from_header(&header)], self.index_interval_bytes);
+        self.segment.publish(
+            &[BatchSummary::from_header(&header)],
+            self.index_interval_bytes,
+        );
         if self.buffer.len() + batch.len() > WRITE_BYTES {
             self.flush()?;
         }
@@ -206,11 +225,15 @@ impl CleanedSegmentWriter {
         let to_error = |error| LogError::io(&self.path, "write", error);
         if !self.buffer.is_empty() {
             let buffer = IoSlice::new(&self.buffer);
-            self.file.write_all_at(&[buffer], self.bytes_written).map_err(to_error)?;
+            self.file
+                .write_all_at(&[buffer], self.bytes_written)
+                .map_err(to_error)?;
             self.bytes_written += self.buffer.len() as u64;
             self.buffer.clear();
         }
-        self.file.sync_data().map_err(|error| LogError::io(&self.path, "sync", error))
+        self.file
+            .sync_data()
+            .map_err(|error| LogError::io(&self.path, "sync", error))
     }
 }
 
@@ -237,26 +260,47 @@ fn finish_cleaned_segment(
     let index = Arc::new(output.segment.index_snapshot());
     let (offsets, times) = index.encode();
     let txn_index = TxnIndexFile::encode(&aborted, segment_end.size);
-    let contents =
-        [(names::INDEX, offsets), (names::TIME_INDEX, times), (names::TXN_INDEX, txn_index)];
+    let contents = [
+        (names::INDEX, offsets),
+        (names::TIME_INDEX, times),
+        (names::TXN_INDEX, txn_index),
+    ];
 
     let mut index_renames = Vec::new();
     for (extension, content) in contents {
         let index_path = cleaned_path(dir, base_offset, extension);
         let file = files::write(disk, &index_path, &content)?;
-        file.sync_data().map_err(|error| LogError::io(&index_path, "sync", error))?;
-        index_renames.push((index_path, dir.join(names::segment_file(base_offset, extension))));
+        file.sync_data()
+            .map_err(|error| LogError::io(&index_path, "sync", error))?;
+        index_renames.push((
+            index_path,
+            dir.join(names::segment_file(base_offset, extension)),
+        ));
     }
 
     files::sync_dir(disk, dir)?;
-    let segment_end = SegmentEnd { size: segment_end.size, next_offset: end_offset };
+    let segment_end = SegmentEnd {
+        size: segment_end.size,
+        next_offset: end_offset,
+    };
     let log_path = path.to_owned();
     let aborted = Arc::new(aborted);
-    Ok(CleanedSegment { base_offset, log_path, segment_end, index, aborted, index_renames })
+    Ok(CleanedSegment {
+        base_offset,
+        log_path,
+        segment_end,
+        index,
+        aborted,
+        index_renames,
+    })
 }
 
 fn cleaned_path(dir: &Path, base_offset: Offset, extension: &str) -> PathBuf {
-    dir.join(format!("{}{}", names::segment_file(base_offset, extension), names::CLEANED))
+    dir.join(format!(
+        "{}{}",
+        names::segment_file(base_offset, extension),
+        names::CLEANED
+    ))
 }
 
 /// Checks the base offset of a batch, which the checksum does not cover: the batch must lie between `previous_end`, the end of the previous batch, and the end of the segment.

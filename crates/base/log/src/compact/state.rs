@@ -45,7 +45,9 @@ impl CompactionState {
         // An unknown end (-1) becomes 0. Otherwise the cleaner's checkpoint would be applied later, and would mark the records that
         // replace the truncated ones as compacted.
         let clamp_to_end = |cleaned_end: i64| Some(cleaned_end.clamp(0, end.0.max(0)));
-        let _ = self.cleaned_end.fetch_update(Ordering::AcqRel, Ordering::Acquire, clamp_to_end);
+        let _ = self
+            .cleaned_end
+            .fetch_update(Ordering::AcqRel, Ordering::Acquire, clamp_to_end);
         self.transaction_free_end.fetch_min(end.0, Ordering::AcqRel);
         self.removed_offsets.lock().remove(end..Offset::MAX);
     }

@@ -47,7 +47,9 @@ impl Log {
         let _guard = self.sync_lock.lock();
         let current_segments = self.segments.load_full();
         let first_index = current_segments.iter().position(|segment| {
-            old_segments.first().is_some_and(|first| Arc::ptr_eq(first, segment))
+            old_segments
+                .first()
+                .is_some_and(|first| Arc::ptr_eq(first, segment))
         });
         let present = first_index.and_then(|first_index| {
             current_segments.get(first_index..first_index + old_segments.len())
@@ -126,21 +128,33 @@ impl Log {
         // old one.
         let base_offset = cleaned.base_offset;
         let segment_end = cleaned.segment_end;
-        let new_segment =
-            Arc::new(Segment::new_compacted(swap_path, base_offset, segment_end, &cleaned.index));
+        let new_segment = Arc::new(Segment::new_compacted(
+            swap_path,
+            base_offset,
+            segment_end,
+            &cleaned.index,
+        ));
         new_segment.txn_index.set_in_file(&cleaned.aborted);
         {
             // Appends may have added segments at the end. The caller's `sync_lock` prevents all other changes.
             let _writer = self.writer.lock();
             let mut segments = self.segments.load().as_ref().clone();
-            segments.splice(first_index..first_index + old_segments.len(), [new_segment.clone()]);
+            segments.splice(
+                first_index..first_index + old_segments.len(),
+                [new_segment.clone()],
+            );
             self.segments.store(Arc::new(segments));
         }
         let mut segments = Vec::new();
         for segment in old_segments {
             let extensions: &[&str] = match segment.base_offset == cleaned.base_offset {
                 // The new segment has the same base offset, so the producer snapshot still applies.
-                true => &[names::LOG, names::INDEX, names::TIME_INDEX, names::TXN_INDEX],
+                true => &[
+                    names::LOG,
+                    names::INDEX,
+                    names::TIME_INDEX,
+                    names::TXN_INDEX,
+                ],
                 false => &[
                     names::LOG,
                     names::INDEX,
@@ -149,26 +163,40 @@ impl Log {
                     names::SNAPSHOT,
                 ],
             };
-            let suffix = format!(".{}{}", self.compaction.next_replaced_file_id(), names::DELETED);
-            segments
-                .push((segment.clone(), segment.rename_with_suffix(disk, extensions, &suffix)?));
+            let suffix = format!(
+                ".{}{}",
+                self.compaction.next_replaced_file_id(),
+                names::DELETED
+            );
+            segments.push((
+                segment.clone(),
+                segment.rename_with_suffix(disk, extensions, &suffix)?,
+            ));
         }
         for (from, to) in &cleaned.index_renames {
             rename(disk, from, to)?;
         }
         self.sync_partition_dir()?;
-        new_segment
-            .rename(disk, &self.dir.join(names::segment_file(cleaned.base_offset, names::LOG)))?;
+        new_segment.rename(
+            disk,
+            &self
+                .dir
+                .join(names::segment_file(cleaned.base_offset, names::LOG)),
+        )?;
         self.sync_partition_dir()?;
         let delete_at =
             self.env.clock.monotonic() + Duration::from_millis(config.file_delete_delay_ms);
-        self.pending_deletions.lock().push(DeletedSegments { delete_at, segments });
+        self.pending_deletions.lock().push(DeletedSegments {
+            delete_at,
+            segments,
+        });
         Ok(())
     }
 }
 
 fn rename(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), LogError> {
-    disk.rename(from, to).map_err(|error| LogError::io(from, "rename", error))
+    disk.rename(from, to)
+        .map_err(|error| LogError::io(from, "rename", error))
 }
 
 /// A `.log.swap` file that a crash left behind. It is complete and durable. The old segments may or
@@ -187,8 +215,12 @@ impl SwapFile {
         name: &str,
         index_interval_bytes: u32,
     ) -> Result<Option<SwapFile>, LogError> {
-        let parsed_name = name.strip_suffix(names::SWAP).and_then(names::parse_segment_file);
-        let Some((base_offset, names::LOG)) = parsed_name else { return Ok(None) };
+        let parsed_name = name
+            .strip_suffix(names::SWAP)
+            .and_then(names::parse_segment_file);
+        let Some((base_offset, names::LOG)) = parsed_name else {
+            return Ok(None);
+        };
         let path = dir.join(name);
         let to_error = |error| LogError::io(&path, "open", error);
         let file = disk.open(&path, OpenMode::Read).map_err(to_error)?;
@@ -196,12 +228,17 @@ impl SwapFile {
         let segment = Segment::new_active(path.clone(), base_offset, file.clone());
 
         let mut walk = HeaderWalk::new(&*file, 0, size);
-        while let Some((_, header)) =
-            walk.next().map_err(|error| error.into_log_error(&path, segment.end().next_offset))?
+        while let Some((_, header)) = walk
+            .next()
+            .map_err(|error| error.into_log_error(&path, segment.end().next_offset))?
         {
             segment.publish(&[BatchSummary::from_header(&header)], index_interval_bytes);
         }
-        Ok(Some(SwapFile { path, base_offset, segment }))
+        Ok(Some(SwapFile {
+            path,
+            base_offset,
+            segment,
+        }))
     }
 
     /// Whether the file with this base offset and extension belongs to a segment that the swap file replaces. The producer snapshot at the swap file's own base offset stays, because it still applies.
@@ -222,11 +259,16 @@ impl SwapFile {
         for (extension, content) in [(names::INDEX, offsets), (names::TIME_INDEX, times)] {
             let path = dir.join(names::segment_file(self.base_offset, extension));
             let file = files::write(disk, &path, &content)?;
-            file.sync_data().map_err(|error| LogError::io(&path, "sync", error))?;
+            file.sync_data()
+                .map_err(|error| LogError::io(&path, "sync", error))?;
         }
 
         files::sync_dir(disk, dir)?;
-        rename(disk, &self.path, &dir.join(names::segment_file(self.base_offset, names::LOG)))?;
+        rename(
+            disk,
+            &self.path,
+            &dir.join(names::segment_file(self.base_offset, names::LOG)),
+        )?;
         files::sync_dir(disk, dir)?;
         let bytes = to_usize(self.segment.end().size);
         tracing::info!(segment = %self.path.display(), bytes, "finished an interrupted compaction");

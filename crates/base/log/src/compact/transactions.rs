@@ -40,12 +40,21 @@ impl TransactionScan {
         transaction_free_end: &mut Offset,
     ) -> Result<TransactionScan, LogError> {
         let disk = &*log.env.disk;
-        let mut scan =
-            TransactionScanner { limit, decided_end: Offset::MAX, ..TransactionScanner::default() };
+        let mut scan = TransactionScanner {
+            limit,
+            decided_end: Offset::MAX,
+            ..TransactionScanner::default()
+        };
         let from = *transaction_free_end;
-        for_each_header(disk, &scan.cache(), segments, from, |segment, header, position| {
-            scan.observe_batch(disk, segment, header, position, NewTransactions::Track)
-        })?;
+        for_each_header(
+            disk,
+            &scan.cache(),
+            segments,
+            from,
+            |segment, header, position| {
+                scan.observe_batch(disk, segment, header, position, NewTransactions::Track)
+            },
+        )?;
 
         let end = segments.last().map_or(from, |last| last.end().next_offset);
         *transaction_free_end = scan.first_transactional_offset.unwrap_or(end).max(from);
@@ -63,8 +72,12 @@ impl TransactionScan {
             )?;
         }
 
-        scan.aborted.sort_by_key(|aborted| aborted.transaction.first_offset);
-        Ok(TransactionScan { aborted: scan.aborted, decided_end: scan.decided_end })
+        scan.aborted
+            .sort_by_key(|aborted| aborted.transaction.first_offset);
+        Ok(TransactionScan {
+            aborted: scan.aborted,
+            decided_end: scan.decided_end,
+        })
     }
 }
 
@@ -102,16 +115,21 @@ impl TransactionScanner {
         position: u32,
         new_transactions: NewTransactions,
     ) -> Result<(), LogError> {
-        let Some(producer_id) = header.producer_id else { return Ok(()) };
+        let Some(producer_id) = header.producer_id else {
+            return Ok(());
+        };
         let is_control = header.attributes.is_control();
         if !header.attributes.is_transactional() && !is_control {
             return Ok(());
         }
 
-        self.first_transactional_offset.get_or_insert(header.base_offset);
+        self.first_transactional_offset
+            .get_or_insert(header.base_offset);
         if !is_control {
             if new_transactions == NewTransactions::Track {
-                self.open_transactions.entry(producer_id).or_insert(header.base_offset);
+                self.open_transactions
+                    .entry(producer_id)
+                    .or_insert(header.base_offset);
             }
             return Ok(());
         }
@@ -132,14 +150,28 @@ impl TransactionScanner {
             .read_exact_at(&mut bytes, u64::from(position))
             .map_err(|error| LogError::io(&segment.path(), "read", error))?;
 
-        match Batch::parse(&bytes).ok().and_then(|batch| control_kind(&batch)) {
+        match Batch::parse(&bytes)
+            .ok()
+            .and_then(|batch| control_kind(&batch))
+        {
             Some(ControlKind::Abort) => {
                 self.open_transactions.remove(&producer_id);
                 let marker_offset = header.base_offset;
-                let last_stable_offset =
-                    self.open_transactions.values().min().copied().unwrap_or(marker_offset.next());
-                let transaction = AbortedTransaction { producer_id, first_offset, marker_offset };
-                self.aborted.push(TxnIndexEntry { transaction, last_stable_offset });
+                let last_stable_offset = self
+                    .open_transactions
+                    .values()
+                    .min()
+                    .copied()
+                    .unwrap_or(marker_offset.next());
+                let transaction = AbortedTransaction {
+                    producer_id,
+                    first_offset,
+                    marker_offset,
+                };
+                self.aborted.push(TxnIndexEntry {
+                    transaction,
+                    last_stable_offset,
+                });
             }
             Some(ControlKind::Commit) => {
                 self.open_transactions.remove(&producer_id);
@@ -171,15 +203,21 @@ impl TransactionTracker {
     /// Starts before the first batch at or after `from`.
     pub fn starting_at(aborted: &[TxnIndexEntry], from: Offset) -> TransactionTracker {
         let transactions = aborted.iter().map(|entry| entry.transaction);
-        let upcoming_aborted =
-            transactions.filter(|aborted| aborted.marker_offset >= from).collect();
-        TransactionTracker { upcoming_aborted, ..TransactionTracker::default() }
+        let upcoming_aborted = transactions
+            .filter(|aborted| aborted.marker_offset >= from)
+            .collect();
+        TransactionTracker {
+            upcoming_aborted,
+            ..TransactionTracker::default()
+        }
     }
 
     /// Tracks a data batch during compaction, so that its transaction's marker is known to be still needed. Returns whether the batch belongs to an aborted transaction.
     pub fn on_data_batch(&mut self, header: &BatchHeader) -> bool {
         self.open_aborted_up_to(header.last_offset());
-        let Some(producer_id) = header.producer_id else { return false };
+        let Some(producer_id) = header.producer_id else {
+            return false;
+        };
         if !header.attributes.is_transactional() {
             return false;
         }
@@ -195,7 +233,9 @@ impl TransactionTracker {
     /// Tracks a control batch during compaction. Returns whether no data batch is left of the transaction that it ends, so that the marker may expire.
     pub fn on_control_batch(&mut self, batch: &Batch<'_>) -> bool {
         self.open_aborted_up_to(batch.header.last_offset());
-        let Some(producer_id) = batch.header.producer_id else { return false };
+        let Some(producer_id) = batch.header.producer_id else {
+            return false;
+        };
         match control_kind(batch) {
             Some(ControlKind::Abort) => !self.open_aborted.remove(&producer_id).unwrap_or(false),
             Some(ControlKind::Commit) => !self.open_committed.remove(&producer_id),
@@ -206,10 +246,13 @@ impl TransactionTracker {
     }
 
     fn open_aborted_up_to(&mut self, offset: Offset) {
-        while let Some(transaction) =
-            self.upcoming_aborted.pop_front_if(|transaction| transaction.first_offset <= offset)
+        while let Some(transaction) = self
+            .upcoming_aborted
+            .pop_front_if(|transaction| transaction.first_offset <= offset)
         {
-            self.open_aborted.entry(transaction.producer_id).or_insert(false);
+            self.open_aborted
+                .entry(transaction.producer_id)
+                .or_insert(false);
         }
     }
 }

@@ -14,15 +14,25 @@ fn closed_log_dir() -> Sim {
     let sim = Sim::new(1);
     let env = sim.env();
     let dir = LogDir::open(&env, Path::new("/d"), 1).unwrap();
-    let config = LogConfig { segment_bytes: 400, index_interval_bytes: 1, ..LogConfig::default() };
+    let config = LogConfig {
+        segment_bytes: 400,
+        index_interval_bytes: 1,
+        ..LogConfig::default()
+    };
     let log = dir.open_log("t", 0, Uuid::from_u128(5), config).unwrap();
 
     for n in 0..6_i32 {
         let mut builder =
             BatchBuilder::new(Codec::None).producer(ProducerId(7), ProducerEpoch(1), n);
-        builder.push(Timestamp(env.clock.wall_ms() + i64::from(n)), None, Some(b"value"), &[]);
+        builder.push(
+            Timestamp(env.clock.wall_ms() + i64::from(n)),
+            None,
+            Some(b"value"),
+            &[],
+        );
         let bytes = builder.build().unwrap();
-        log.append_as_leader(&bytes, LeaderEpoch(3), AppendOrigin::Client).unwrap();
+        log.append_as_leader(&bytes, LeaderEpoch(3), AppendOrigin::Client)
+            .unwrap();
     }
 
     dir.close().unwrap();
@@ -34,7 +44,10 @@ fn closed_log_dir() -> Sim {
 
 fn dump(sim: &Sim, name: &str) -> Vec<String> {
     let path = Path::new("/d").join(name);
-    open(&*sim.disk, &path).unwrap().map(|entry| entry.to_string()).collect()
+    open(&*sim.disk, &path)
+        .unwrap()
+        .map(|entry| entry.to_string())
+        .collect()
 }
 
 #[test]
@@ -47,7 +60,10 @@ fn all_kinds_of_files_can_be_dumped() {
         "{}",
         batches[4]
     );
-    assert!(batches.iter().all(|batch| batch.ends_with(" valid")), "{batches:?}");
+    assert!(
+        batches.iter().all(|batch| batch.ends_with(" valid")),
+        "{batches:?}"
+    );
     assert_eq!(
         dump(&sim, "t-0/00000000000000000000.index"),
         [
@@ -63,8 +79,14 @@ fn all_kinds_of_files_can_be_dumped() {
     assert!(times[3].ends_with(" offset: 4"), "{times:?}");
 
     let producers = dump(&sim, "t-0/00000000000000000006.snapshot");
-    assert!(producers[0].ends_with("batches: 1-1@1 2-2@2 3-3@3 4-4@4 5-5@5"), "{producers:?}");
-    assert_eq!(dump(&sim, "t-0/leader-epoch-checkpoint"), ["epoch: 3 startOffset: 0"]);
+    assert!(
+        producers[0].ends_with("batches: 1-1@1 2-2@2 3-3@3 4-4@4 5-5@5"),
+        "{producers:?}"
+    );
+    assert_eq!(
+        dump(&sim, "t-0/leader-epoch-checkpoint"),
+        ["epoch: 3 startOffset: 0"]
+    );
 
     let known = dump(&sim, "catalogue");
     assert_eq!(known[0], "journal: from entry 1 on");
@@ -80,12 +102,20 @@ fn all_kinds_of_files_can_be_dumped() {
 fn quarantined_ranges_are_reported_as_damage() {
     let sim = closed_log_dir();
     let list = "0\n1\n5 73 146 6 7 12 the checksum is wrong\n";
-    let list = format!("{list}crc32c {:08x}\n", records::crc::crc32c(list.as_bytes()));
-    sim.env().disk.replace(Path::new("/d/t-0/quarantine"), list.as_bytes()).unwrap();
+    let list = format!(
+        "{list}crc32c {:08x}\n",
+        records::crc::crc32c(list.as_bytes())
+    );
+    sim.env()
+        .disk
+        .replace(Path::new("/d/t-0/quarantine"), list.as_bytes())
+        .unwrap();
     assert_eq!(
         dump(&sim, "t-0/quarantine"),
-        ["DAMAGED at position 73: file: 00000000000000000005.log endPosition: 146 firstOffset: 6 \
-          endOffset: 7 foundMs: 12 damage: the checksum is wrong"]
+        [
+            "DAMAGED at position 73: file: 00000000000000000005.log endPosition: 146 firstOffset: 6 \
+          endOffset: 7 foundMs: 12 damage: the checksum is wrong"
+        ]
     );
 }
 
@@ -102,7 +132,10 @@ fn damage_is_reported_with_its_position() {
 
     let batches: Vec<String> = dump(&sim, "t-0/00000000000000000000.log");
     assert_eq!(batches.len(), 3, "{batches:?}");
-    assert!(batches[2].starts_with("DAMAGED at position 146: "), "{batches:?}");
+    assert!(
+        batches[2].starts_with("DAMAGED at position 146: "),
+        "{batches:?}"
+    );
 
     for (file, byte) in [
         ("t-0/00000000000000000000.index", 10),
@@ -110,9 +143,14 @@ fn damage_is_reported_with_its_position() {
         ("t-0/leader-epoch-checkpoint", 3),
         ("catalogue", 30),
     ] {
-        assert!(sim.disk.flip_bit(&Path::new("/d").join(file), byte, 7), "{file}");
+        assert!(
+            sim.disk.flip_bit(&Path::new("/d").join(file), byte, 7),
+            "{file}"
+        );
         let path = Path::new("/d").join(file);
-        let damaged = open(&*sim.disk, &path).unwrap().any(|entry| entry.is_damage());
+        let damaged = open(&*sim.disk, &path)
+            .unwrap()
+            .any(|entry| entry.is_damage());
         assert!(damaged, "{file}: {:?}", dump(&sim, file));
     }
 }

@@ -4,7 +4,10 @@ use super::*;
 
 fn epochs(entries: &[(i32, i64)]) -> LeaderEpochCache {
     LeaderEpochCache {
-        entries: entries.iter().map(|(e, o)| (LeaderEpoch(*e), Offset(*o))).collect(),
+        entries: entries
+            .iter()
+            .map(|(e, o)| (LeaderEpoch(*e), Offset(*o)))
+            .collect(),
     }
 }
 
@@ -21,11 +24,24 @@ fn an_epoch_ends_where_the_next_one_starts() {
         (8, None),
     ] {
         let expected = expected.map(|(e, o)| (LeaderEpoch(e), Offset(o)));
-        assert_eq!(known.end_offset_for(LeaderEpoch(epoch), Offset(80)), expected, "epoch {epoch}");
+        assert_eq!(
+            known.end_offset_for(LeaderEpoch(epoch), Offset(80)),
+            expected,
+            "epoch {epoch}"
+        );
     }
 
-    assert_eq!(LeaderEpochCache::default().end_offset_for(LeaderEpoch(0), Offset(5)), None);
-    for (offset, epoch) in [(9, None), (10, Some(2)), (29, Some(2)), (30, Some(4)), (99, Some(7))] {
+    assert_eq!(
+        LeaderEpochCache::default().end_offset_for(LeaderEpoch(0), Offset(5)),
+        None
+    );
+    for (offset, epoch) in [
+        (9, None),
+        (10, Some(2)),
+        (29, Some(2)),
+        (30, Some(4)),
+        (99, Some(7)),
+    ] {
         assert_eq!(
             known.epoch_for_offset(Offset(offset)),
             epoch.map(LeaderEpoch),
@@ -60,9 +76,15 @@ fn kafkas_file_round_trips_and_torn_ones_are_refused() {
     let text = known.encode();
     assert_eq!(text, "0\n2\n2 10\n4 30\n");
     assert_eq!(LeaderEpochCache::decode(text.as_bytes()), Some(known));
-    for bad in
-        ["", "0\n", "1\n0\n", "0\n2\n2 10\n", "0\n1\n2 10", "0\n2\n4 10\n2 30\n", "0\n1\n2 10\n\0"]
-    {
+    for bad in [
+        "",
+        "0\n",
+        "1\n0\n",
+        "0\n2\n2 10\n",
+        "0\n1\n2 10",
+        "0\n2\n4 10\n2 30\n",
+        "0\n1\n2 10\n\0",
+    ] {
         assert_eq!(LeaderEpochCache::decode(bad.as_bytes()), None, "{bad:?}");
     }
 }
@@ -75,7 +97,11 @@ fn the_newest_epoch_follows_every_change() {
 
     for (epoch, is_news) in [(2, true), (2, false), (5, true), (3, false)] {
         let start = Offset(i64::from(epoch) * 10);
-        assert_eq!(open.assign(LeaderEpoch(epoch), start), is_news, "epoch {epoch}");
+        assert_eq!(
+            open.assign(LeaderEpoch(epoch), start),
+            is_news,
+            "epoch {epoch}"
+        );
         assert_eq!(open.latest(), open.read().latest(), "epoch {epoch}");
     }
 
@@ -85,5 +111,8 @@ fn the_newest_epoch_follows_every_change() {
     assert!(open.assign(LeaderEpoch(5), Offset(40)));
     assert!(open.update(|epochs| epochs.truncate_from_end(Offset(0))));
     assert_eq!(open.latest(), None);
-    assert_eq!(SharedEpochCache::new(epochs(&[(4, 0)])).latest(), Some(LeaderEpoch(4)));
+    assert_eq!(
+        SharedEpochCache::new(epochs(&[(4, 0)])).latest(),
+        Some(LeaderEpoch(4))
+    );
 }

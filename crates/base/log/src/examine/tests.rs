@@ -37,8 +37,15 @@ impl TestSegment {
         }
 
         let base = Offset(batches.first().map_or(0, |(base, _)| *base));
-        let end = batches.last().map_or(base, |(base, count)| Offset(base + i64::from(*count)));
-        TestSegment { bytes, places, base, end }
+        let end = batches
+            .last()
+            .map_or(base, |(base, count)| Offset(base + i64::from(*count)));
+        TestSegment {
+            bytes,
+            places,
+            base,
+            end,
+        }
     }
 
     fn flip(&mut self, batch: usize, byte: usize, bit: u32) {
@@ -69,7 +76,10 @@ impl TestSegment {
         let found = self.flaws(true);
         let place = |position: u32| {
             let position = to_usize(position);
-            self.places.iter().position(|place| *place == position).unwrap_or(usize::MAX)
+            self.places
+                .iter()
+                .position(|place| *place == position)
+                .unwrap_or(usize::MAX)
         };
         let found: Vec<_> = found
             .iter()
@@ -108,11 +118,23 @@ fn a_flipped_bit_damages_one_batch() {
                 let mut segment = without_gaps();
                 segment.flip(batch, byte, bit);
                 let found = segment.flaws(true);
-                assert_eq!(found.len(), 1, "batch {batch}, byte {byte}, bit {bit}: {found:?}");
+                assert_eq!(
+                    found.len(),
+                    1,
+                    "batch {batch}, byte {byte}, bit {bit}: {found:?}"
+                );
                 let positions = (to_usize(found[0].position), to_usize(found[0].end_position));
-                assert_eq!(positions, (ends[0], ends[1]), "batch {batch}, byte {byte}, bit {bit}");
+                assert_eq!(
+                    positions,
+                    (ends[0], ends[1]),
+                    "batch {batch}, byte {byte}, bit {bit}"
+                );
                 let range = (found[0].start_offset.0, found[0].end_offset.0);
-                assert_eq!(range, (offsets[batch], offsets[batch + 1]), "{batch}, {byte}, {bit}");
+                assert_eq!(
+                    range,
+                    (offsets[batch], offsets[batch + 1]),
+                    "{batch}, {byte}, {bit}"
+                );
             }
         }
     }
@@ -137,10 +159,17 @@ fn in_compacted_segments_only_a_wrong_offset_can_go_undetected() {
                     })
                 };
 
-                assert!(byte < 8 || is_out(ends[0]), "batch {batch}, byte {byte}, bit {bit}");
+                assert!(
+                    byte < 8 || is_out(ends[0]),
+                    "batch {batch}, byte {byte}, bit {bit}"
+                );
                 if byte >= 8 {
                     assert_eq!(found.len(), 1);
-                    assert_eq!(to_usize(found[0].end_position), ends[1], "{batch} {byte} {bit}");
+                    assert_eq!(
+                        to_usize(found[0].end_position),
+                        ends[1],
+                        "{batch} {byte} {bit}"
+                    );
                 }
             }
         }
@@ -179,7 +208,10 @@ fn missing_and_zeroed_bytes_are_damage() {
     segment.bytes.truncate(segment.places[3] - 1);
     assert_eq!(segment.flaws(true).len(), 1);
     assert_eq!(
-        (segment.flaws(true)[0].start_offset.0, segment.flaws(true)[0].end_offset.0),
+        (
+            segment.flaws(true)[0].start_offset.0,
+            segment.flaws(true)[0].end_offset.0
+        ),
         (15, 22)
     );
 
@@ -210,7 +242,13 @@ fn a_batch_inside_a_record_is_not_part_of_the_log() {
     segment.bytes = [&first.bytes[..], &outer, &last.bytes].concat();
 
     let ends = first.bytes.len() + outer.len();
-    segment.places = vec![0, first.bytes.len(), ends, ends + last.places[1], segment.bytes.len()];
+    segment.places = vec![
+        0,
+        first.bytes.len(),
+        ends,
+        ends + last.places[1],
+        segment.bytes.len(),
+    ];
     for byte in [9, 16, 20, 70] {
         segment.flip(1, byte, 2);
         segment.check(&[(1, 2, 12, 13)]);
@@ -242,7 +280,8 @@ fn the_caller_can_stop_an_examination() {
     let sim = Sim::new(1);
     let disk = sim.disk as Arc<dyn env::Disk>;
     let file = disk.open(Path::new("/segment"), OpenMode::Create).unwrap();
-    file.write_all_at(&[IoSlice::new(&segment.bytes)], 0).unwrap();
+    file.write_all_at(&[IoSlice::new(&segment.bytes)], 0)
+        .unwrap();
 
     let plot = SegmentToCheck {
         file: &*file,
@@ -253,5 +292,8 @@ fn the_caller_can_stop_an_examination() {
         contiguous_from: Offset::MAX,
         epoch_for_offset: &|_| None,
     };
-    assert!(matches!(find_damaged_parts(&plot, &mut |_| false), Err(ExamineError::Stopped)));
+    assert!(matches!(
+        find_damaged_parts(&plot, &mut |_| false),
+        Err(ExamineError::Stopped)
+    ));
 }

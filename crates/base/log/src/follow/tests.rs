@@ -12,8 +12,16 @@ use crate::throttle::Unthrottled;
 use crate::{AppendOrigin, CleanupPolicy};
 
 fn config() -> LogConfig {
-    let cleanup = CleanupPolicy { delete: false, compact: true };
-    LogConfig { segment_bytes: 900, index_interval_bytes: 100, cleanup, ..LogConfig::default() }
+    let cleanup = CleanupPolicy {
+        delete: false,
+        compact: true,
+    };
+    LogConfig {
+        segment_bytes: 900,
+        index_interval_bytes: 100,
+        cleanup,
+        ..LogConfig::default()
+    }
 }
 
 /// Compacts everything below `limit`.
@@ -23,7 +31,10 @@ fn compact(bench: &Bench, limit: Offset) {
         bench.log.roll(&mut writer, bench.log.log_end()).unwrap();
     }
     bench.log.sync().unwrap();
-    bench.log.compact(limit, &CompactionConfig::default(), &Unthrottled).unwrap();
+    bench
+        .log
+        .compact(limit, &CompactionConfig::default(), &Unthrottled)
+        .unwrap();
 }
 
 /// A compacted log with several epochs and with producers, some of which wrote transactions.
@@ -43,19 +54,31 @@ fn leader() -> Bench {
 
         for record in 0..3 {
             let key = format!("{}", (n * n + record) % 11);
-            bench.sim.clock.advance(std::time::Duration::from_millis(10));
+            bench
+                .sim
+                .clock
+                .advance(std::time::Duration::from_millis(10));
             let value = format!("value {n} {record}");
-            batch.push(bench.now(), Some(key.as_bytes()), Some(value.as_bytes()), &[]);
+            batch.push(
+                bench.now(),
+                Some(key.as_bytes()),
+                Some(value.as_bytes()),
+                &[],
+            );
         }
 
         let log = &bench.log;
         produce(log, &batch.build().unwrap(), epoch).unwrap();
         if id == 3 {
-            let marker = EndTxnMarker { committed: n % 2 == 0, coordinator_epoch: n };
+            let marker = EndTxnMarker {
+                committed: n % 2 == 0,
+                coordinator_epoch: n,
+            };
             let producer = ProducerId(3);
             let now = bench.now();
             let marker = BatchBuilder::end_txn(marker, producer, ProducerEpoch(0), now).unwrap();
-            log.append_as_leader(&marker, epoch, AppendOrigin::Coordinator).unwrap();
+            log.append_as_leader(&marker, epoch, AppendOrigin::Coordinator)
+                .unwrap();
         }
 
         if n % 50 == 49 {
@@ -72,13 +95,19 @@ fn follow(leader: &Bench, follower: &Bench, bytes_max: usize) {
     while follower.log.log_end() < leader.log.log_end() {
         let from = follower.log.log_end();
         let slice = leader.log.read(from, Offset::MAX, bytes_max).unwrap();
-        let info = follower.log.append_as_follower(&slice.load().unwrap()).unwrap();
+        let info = follower
+            .log
+            .append_as_follower(&slice.load().unwrap())
+            .unwrap();
         assert_eq!(info.log_end, follower.log.log_end());
     }
 }
 
 fn check_same(leader: &Bench, follower: &Bench, story: &str) {
-    assert!(leader.bytes() == follower.bytes(), "{story}: the batches differ");
+    assert!(
+        leader.bytes() == follower.bytes(),
+        "{story}: the batches differ"
+    );
     let one = &leader.log;
     let other = &follower.log;
     assert_eq!(one.log_end(), other.log_end(), "{story}");
@@ -86,7 +115,14 @@ fn check_same(leader: &Bench, follower: &Bench, story: &str) {
     let producers = |log: &Log| {
         let entries = log.active_producers().into_iter();
         entries
-            .map(|entry| (entry.producer_id, entry.epoch, entry.last_sequence, entry.txn_start))
+            .map(|entry| {
+                (
+                    entry.producer_id,
+                    entry.epoch,
+                    entry.last_sequence,
+                    entry.txn_start,
+                )
+            })
             .collect::<Vec<_>>()
     };
 
@@ -108,7 +144,11 @@ fn check_same(leader: &Bench, follower: &Bench, story: &str) {
         assert_eq!(find(one), find(other), "{story}: {time}");
     }
 
-    assert_eq!(other.scrub(&Unthrottled).unwrap().new_damaged_ranges, 0, "{story}");
+    assert_eq!(
+        other.scrub(&Unthrottled).unwrap().new_damaged_ranges,
+        0,
+        "{story}"
+    );
     assert!(other.damaged_ranges().is_empty(), "{story}");
 }
 
@@ -119,13 +159,24 @@ fn a_copy_of_a_compacted_log_survives_crashes_and_can_be_compacted() {
         let follower = Bench::new(config());
         follow(&leader, &follower, bytes_max);
         check_same(&leader, &follower, &format!("{bytes_max}"));
-        let sizes = follower.log.segments.load().iter().map(|it| it.end().size).max().unwrap();
+        let sizes = follower
+            .log
+            .segments
+            .load()
+            .iter()
+            .map(|it| it.end().size)
+            .max()
+            .unwrap();
         assert!(sizes <= 900, "a segment has {sizes} bytes");
         follower.log.commit().unwrap();
 
         let mut sim: Sim = follower.sim.clone();
         drop(follower);
-        for loss in [CrashLoss::Nothing, CrashLoss::Everything, CrashLoss::Random(7)] {
+        for loss in [
+            CrashLoss::Nothing,
+            CrashLoss::Everything,
+            CrashLoss::Random(7),
+        ] {
             sim.disk.crash(loss);
             let follower = Bench::on(sim, config());
             check_same(&leader, &follower, &format!("{bytes_max} after {loss:?}"));
@@ -137,7 +188,10 @@ fn a_copy_of_a_compacted_log_survives_crashes_and_can_be_compacted() {
         let before = after(&follower).load().unwrap();
         compact(&follower, limit);
         assert!(follower.log.cleaned_end().is_some_and(|end| end <= limit));
-        assert!(after(&follower).load().unwrap() == before, "compacted beyond the limit");
+        assert!(
+            after(&follower).load().unwrap() == before,
+            "compacted beyond the limit"
+        );
         follower.dir.close().unwrap();
     }
 }
@@ -158,12 +212,24 @@ fn batches_that_do_not_continue_the_log_are_refused() {
     flipped[70] ^= 1;
     let far = i64::from(i32::MAX) + 7;
     let cases = [
-        (at(6, 3), "the batches begin at offset 6, but the log ends at 7"),
-        (at(9, 2), "cannot append with leader epoch 2: the log already has epoch 3"),
+        (
+            at(6, 3),
+            "the batches begin at offset 6, but the log ends at 7",
+        ),
+        (
+            at(9, 2),
+            "cannot append with leader epoch 2: the log already has epoch 3",
+        ),
         (torn, "a batch needs"),
         (flipped, "a batch has checksum"),
-        ([at(9, 3), at(10, 3)].concat(), "the batch at offset 10 follows one that ends at 11"),
-        ([at(9, 3), at(far + 9, 3)].concat(), "is too far from the previous one"),
+        (
+            [at(9, 3), at(10, 3)].concat(),
+            "the batch at offset 10 follows one that ends at 11",
+        ),
+        (
+            [at(9, 3), at(far + 9, 3)].concat(),
+            "is too far from the previous one",
+        ),
         (at(far, 3), "is too far from the previous one"),
         (at(i64::MAX - 1, 3), "the batch at offset"),
         (at(-4, 3), "the batch at offset -4"),
@@ -184,10 +250,16 @@ fn a_full_disk_refuses_batches_until_there_is_room() {
     bench.copy(0, 0, &["a"]).unwrap();
     for room in (0..3000).step_by(100) {
         bench.sim.disk.limit_space(room);
-        let batches = [bench.copied(2, 0, &[&"b".repeat(700)]), bench.copied(9, 0, &["c"])];
+        let batches = [
+            bench.copied(2, 0, &[&"b".repeat(700)]),
+            bench.copied(9, 0, &["c"]),
+        ];
         let refused = bench.log.append_as_follower(&batches.concat());
         let Err(error) = refused else { break };
-        assert!(matches!(&error, AppendError::Storage(error) if error.is_full()), "{error}");
+        assert!(
+            matches!(&error, AppendError::Storage(error) if error.is_full()),
+            "{error}"
+        );
         assert!(bench.log.fatal_error().is_none());
         bench.sim.disk.limit_space(1 << 30);
         bench.dir.measure_space();
@@ -205,22 +277,34 @@ fn a_full_disk_refuses_batches_until_there_is_room() {
 fn the_first_batch_may_begin_before_an_empty_log() {
     let bench = Bench::new(config());
     bench.log.truncate_fully_and_start_at(Offset(52)).unwrap();
-    assert!(matches!(bench.copy(50, 3, &["a", "b"]), Err(AppendError::OutOfOrder { .. })));
+    assert!(matches!(
+        bench.copy(50, 3, &["a", "b"]),
+        Err(AppendError::OutOfOrder { .. })
+    ));
 
     let info = bench.copy(50, 3, &["a", "b", "c"]).unwrap();
     assert_eq!(
         (info.first_offset, info.log_start, info.log_end),
         (Offset(50), Offset(52), Offset(53))
     );
-    assert_eq!((bench.log.log_start(), bench.log.log_end()), (Offset(52), Offset(53)));
-    assert!(matches!(bench.copy(50, 3, &["a", "b", "c"]), Err(AppendError::OutOfOrder { .. })));
+    assert_eq!(
+        (bench.log.log_start(), bench.log.log_end()),
+        (Offset(52), Offset(53))
+    );
+    assert!(matches!(
+        bench.copy(50, 3, &["a", "b", "c"]),
+        Err(AppendError::OutOfOrder { .. })
+    ));
 
     bench.log.commit().unwrap();
     let sim = bench.sim.clone();
     drop(bench);
     sim.disk.crash(CrashLoss::Everything);
     let bench = Bench::on(sim, config());
-    assert_eq!((bench.log.log_start(), bench.log.log_end()), (Offset(52), Offset(53)));
+    assert_eq!(
+        (bench.log.log_start(), bench.log.log_end()),
+        (Offset(52), Offset(53))
+    );
 }
 
 #[test]
@@ -250,7 +334,10 @@ fn a_torn_base_offset_cannot_hide_in_a_gap() {
 fn a_copy_of_a_compacted_log_knows_where_each_epoch_ends() {
     let leader = Bench::new(config());
     for epoch in [0, 0, 1, 1, 3, 3, 3, 4, 4] {
-        let batch = leader.builder(&["replaces the previous record"]).build().unwrap();
+        let batch = leader
+            .builder(&["replaces the previous record"])
+            .build()
+            .unwrap();
         produce(&leader.log, &batch, LeaderEpoch(epoch)).unwrap();
     }
     let ends = |bench: &Bench| {

@@ -34,10 +34,15 @@ fn a_burst_between_two_measurements_stops_at_the_reserve() {
     let room = FreeSpace::new(&sim.env(), "/".into());
     room.set_reserve(Some(40_000));
 
-    let file = sim.env().disk.open(Path::new("/file"), env::disk::OpenMode::Create).unwrap();
+    let file = sim
+        .env()
+        .disk
+        .open(Path::new("/file"), env::disk::OpenMode::Create)
+        .unwrap();
     let mut written = 0;
     while room.admit_client(1000).is_ok() {
-        file.write_all_at(&[std::io::IoSlice::new(&[1; 1000])], written).unwrap();
+        file.write_all_at(&[std::io::IoSlice::new(&[1; 1000])], written)
+            .unwrap();
         written += 1000;
     }
 
@@ -51,7 +56,10 @@ fn a_burst_between_two_measurements_stops_at_the_reserve() {
     }
 
     file.set_len(10_000).unwrap();
-    assert!(room.admit_client(1).is_err(), "the space was not measured yet");
+    assert!(
+        room.admit_client(1).is_err(),
+        "the space was not measured yet"
+    );
     room.measure();
     room.admit_client(50_000).unwrap();
     room.admit_client(1000).unwrap();
@@ -64,10 +72,15 @@ fn the_brokers_own_records_leave_room_to_free_space() {
     let room = FreeSpace::new(&sim.env(), "/".into());
     room.set_reserve(Some(80_000));
 
-    let file = sim.env().disk.open(Path::new("/file"), env::disk::OpenMode::Create).unwrap();
+    let file = sim
+        .env()
+        .disk
+        .open(Path::new("/file"), env::disk::OpenMode::Create)
+        .unwrap();
     let mut written = 0;
     while room.admit_internal(1000).is_ok() {
-        file.write_all_at(&[std::io::IoSlice::new(&[1; 1000])], written).unwrap();
+        file.write_all_at(&[std::io::IoSlice::new(&[1; 1000])], written)
+            .unwrap();
         written += 1000;
     }
 
@@ -75,7 +88,10 @@ fn the_brokers_own_records_leave_room_to_free_space() {
     assert!(room.admit_internal(1).is_err() && room.admit_client(1).is_err());
     file.set_len(950_000).unwrap();
     room.admit_internal(10_000).unwrap();
-    assert!(room.admit_client(1).is_err(), "the reserve is not for clients");
+    assert!(
+        room.admit_client(1).is_err(),
+        "the reserve is not for clients"
+    );
 
     room.set_reserve(Some(0));
     room.admit_internal(50_000).unwrap();
@@ -91,9 +107,15 @@ fn without_a_reserve_appends_fail_only_on_a_full_disk() {
     let batch = bench.builder(&[&"x".repeat(200)]).build().unwrap().to_vec();
     for _ in 0..2 {
         let refused = bench.produce(&batch);
-        assert!(matches!(refused, Err(AppendError::Storage(LogError::Full { .. }))), "{refused:?}");
+        assert!(
+            matches!(refused, Err(AppendError::Storage(LogError::Full { .. }))),
+            "{refused:?}"
+        );
     }
-    assert!(bench.log.fatal_error().is_none(), "a full disk does not fence the log");
+    assert!(
+        bench.log.fatal_error().is_none(),
+        "a full disk does not fence the log"
+    );
     assert!(bench.dir.is_full());
     assert_eq!(bench.values(), ["before"; 3], "reads go on");
 
@@ -116,7 +138,10 @@ fn the_reserve_is_closed_to_clients_and_open_to_the_broker() {
 
     let batch = bench.builder(&["b"]).build().unwrap().to_vec();
     let refused = bench.produce(&batch);
-    assert!(matches!(refused, Err(AppendError::Storage(LogError::Full { .. }))), "{refused:?}");
+    assert!(
+        matches!(refused, Err(AppendError::Storage(LogError::Full { .. }))),
+        "{refused:?}"
+    );
 
     let own = bench.log.append_as_leader(
         &batch,
@@ -151,12 +176,21 @@ fn a_journal_without_room_continues_when_there_is_room() {
     let log = dir.open_log("t", 0, topic, LogConfig::default()).unwrap();
     let batch = |n: usize| {
         let mut batch = records::BatchBuilder::new(records::Codec::None);
-        batch.push(records::Timestamp(1), None, Some(n.to_string().repeat(900).as_bytes()), &[]);
+        batch.push(
+            records::Timestamp(1),
+            None,
+            Some(n.to_string().repeat(900).as_bytes()),
+            &[],
+        );
         batch.build().unwrap().to_vec()
     };
     let append = |n| {
-        log.append_as_leader(&batch(n), records::LeaderEpoch(0), crate::AppendOrigin::Client)
-            .map(|_| ())
+        log.append_as_leader(
+            &batch(n),
+            records::LeaderEpoch(0),
+            crate::AppendOrigin::Client,
+        )
+        .map(|_| ())
     };
     append(0).unwrap();
     log.commit().unwrap();
@@ -169,7 +203,10 @@ fn a_journal_without_room_continues_when_there_is_room() {
         match append(n) {
             Ok(()) => acknowledged = log.commit().unwrap(),
             Err(error) => {
-                assert!(matches!(error, AppendError::Storage(LogError::Full { .. })), "{error}");
+                assert!(
+                    matches!(error, AppendError::Storage(LogError::Full { .. })),
+                    "{error}"
+                );
                 refused += 1;
             }
         }
@@ -191,7 +228,10 @@ fn a_journal_without_room_continues_when_there_is_room() {
     let dir = open();
     let log = dir.open_log("t", 0, topic, LogConfig::default()).unwrap();
     assert_eq!(log.log_end(), acknowledged);
-    log.read(Offset(0), Offset::MAX, usize::MAX).unwrap().load().unwrap();
+    log.read(Offset(0), Offset::MAX, usize::MAX)
+        .unwrap()
+        .load()
+        .unwrap();
 }
 
 /// A commit on a full disk may carry records of other logs too, and must not forget them.
@@ -200,16 +240,22 @@ fn a_group_that_a_full_disk_postponed_is_written_by_the_next_commit() {
     let sim = Sim::new(4);
     let dir = LogDir::open(&sim.env(), Path::new("/data"), 1).unwrap();
     dir.set_reserve(Some(0));
-    let open =
-        |name, id| dir.open_log(name, 0, uuid::Uuid::from_u128(id), LogConfig::default()).unwrap();
+    let open = |name, id| {
+        dir.open_log(name, 0, uuid::Uuid::from_u128(id), LogConfig::default())
+            .unwrap()
+    };
     let waits = open("waits", 1);
     let commits = open("commits", 2);
     let append = |log: &crate::Log| {
         let mut batch = records::BatchBuilder::new(records::Codec::None);
         batch.push(records::Timestamp(1), None, Some(b"value"), &[]);
         let batch = batch.build().unwrap().to_vec();
-        log.append_as_leader(&batch, records::LeaderEpoch(0), crate::AppendOrigin::Coordinator)
-            .unwrap();
+        log.append_as_leader(
+            &batch,
+            records::LeaderEpoch(0),
+            crate::AppendOrigin::Coordinator,
+        )
+        .unwrap();
     };
 
     append(&waits);
@@ -232,6 +278,8 @@ fn a_group_that_a_full_disk_postponed_is_written_by_the_next_commit() {
     drop(dir);
     sim.disk.crash(env::sim::CrashLoss::Everything);
     let dir = LogDir::open(&sim.env(), Path::new("/data"), 1).unwrap();
-    let waits = dir.open_log("waits", 0, uuid::Uuid::from_u128(1), LogConfig::default()).unwrap();
+    let waits = dir
+        .open_log("waits", 0, uuid::Uuid::from_u128(1), LogConfig::default())
+        .unwrap();
     assert_eq!(waits.log_end(), Offset(1));
 }

@@ -9,7 +9,10 @@ use env::disk::PAGE_BYTES;
 
 use super::entry::{self, ALIGNMENT, HEADER_LEN};
 
-const _: () = assert!(ALIGNMENT == PAGE_BYTES as u64, "an entry is written in whole pages");
+const _: () = assert!(
+    ALIGNMENT == PAGE_BYTES as u64,
+    "an entry is written in whole pages"
+);
 
 /// An entry's body, with space for what comes before it.
 #[derive(Debug, Default)]
@@ -37,7 +40,9 @@ impl EntryBuffer {
 
     /// Returns the records added so far.
     pub fn body(&self) -> &[u8] {
-        self.bytes.get(self.body_start..self.bytes.len() - self.padding_len).unwrap_or_default()
+        self.bytes
+            .get(self.body_start..self.bytes.len() - self.padding_len)
+            .unwrap_or_default()
     }
 
     pub fn len(&self) -> usize {
@@ -103,7 +108,10 @@ impl EntryBuffer {
 /// Returns `len` bytes from the first page boundary in `bytes`, which must be a page longer.
 pub(super) fn aligned_slice(bytes: &[u8], len: usize) -> &[u8] {
     let start = bytes.as_ptr().align_offset(PAGE_BYTES);
-    bytes.get(start..).and_then(|pages| pages.get(..len)).unwrap_or_default()
+    bytes
+        .get(start..)
+        .and_then(|pages| pages.get(..len))
+        .unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -113,7 +121,10 @@ mod tests {
     /// Checks that these pages begin with `front`, and returns the `len` bytes of the body.
     fn taken<'a>(pages: &'a [u8], front: &[u8], len: usize) -> &'a [u8] {
         assert_eq!(pages.as_ptr().align_offset(PAGE_BYTES), 0);
-        assert_eq!(pages.len(), (front.len() + len).next_multiple_of(PAGE_BYTES));
+        assert_eq!(
+            pages.len(),
+            (front.len() + len).next_multiple_of(PAGE_BYTES)
+        );
         assert_eq!(&pages[..front.len()], front);
         let (body, filler) = pages[front.len()..].split_at(len);
         assert!(filler.iter().all(|byte| *byte == 0));
@@ -125,7 +136,9 @@ mod tests {
         let mut buffer = EntryBuffer::default();
         let header = [7; HEADER_LEN];
         for size in [1, 4047, 4048, 4049, 100_000, 3, 300_000, 50_000] {
-            let body: Vec<u8> = (0..size).map(|n: u32| n.to_le_bytes()[n as usize % 3]).collect();
+            let body: Vec<u8> = (0..size)
+                .map(|n: u32| n.to_le_bytes()[n as usize % 3])
+                .collect();
             for piece in body.chunks(777) {
                 buffer.body_mut().extend_from_slice(piece);
             }
@@ -161,7 +174,11 @@ mod tests {
     #[test]
     fn an_entry_can_consist_of_its_front_alone() {
         assert_eq!(
-            taken(EntryBuffer::default().align_to_pages(&[&[7; HEADER_LEN]]), &[7; HEADER_LEN], 0),
+            taken(
+                EntryBuffer::default().align_to_pages(&[&[7; HEADER_LEN]]),
+                &[7; HEADER_LEN],
+                0
+            ),
             []
         );
     }

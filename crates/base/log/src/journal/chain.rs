@@ -137,7 +137,9 @@ impl JournalFile {
         if !self.try_read_exact(&mut header_bytes, position)? {
             return Ok(None);
         }
-        let Some(header) = EntryHeader::parse(&header_bytes) else { return Ok(None) };
+        let Some(header) = EntryHeader::parse(&header_bytes) else {
+            return Ok(None);
+        };
         let fits =
             header.directory_id == directory_id && position + u64::from(header.len) <= self.len;
         Ok((fits && accept(&header)).then_some(header))
@@ -197,7 +199,10 @@ impl EntryChain {
         directory_id: Uuid,
         durable_entries: Range<u64>,
     ) -> Result<EntryChain, LogError> {
-        let Range { start: first_needed, end: durable_end_sequence } = durable_entries;
+        let Range {
+            start: first_needed,
+            end: durable_end_sequence,
+        } = durable_entries;
         let mut files = Vec::new();
         for path in ring::list_journal_files(disk, journal_dir)? {
             let mut file = JournalFile::open(disk, path, directory_id)?;
@@ -233,7 +238,11 @@ impl EntryChain {
         }
 
         if chain.next_sequence < durable_end_sequence {
-            let path = chain.files.last().map_or(journal_dir, |file| &file.path).to_owned();
+            let path = chain
+                .files
+                .last()
+                .map_or(journal_dir, |file| &file.path)
+                .to_owned();
             let position = chain.tail.map_or(0, |(position, _)| position);
             chain.damage.push(JournalDamage {
                 path,
@@ -244,7 +253,9 @@ impl EntryChain {
             chain.next_sequence = durable_end_sequence;
         }
 
-        chain.damage.retain(|damage| damage.last_sequence >= first_needed);
+        chain
+            .damage
+            .retain(|damage| damage.last_sequence >= first_needed);
         Ok(chain)
     }
 
@@ -267,8 +278,9 @@ impl EntryChain {
         let is_scan_done = AtomicBool::new(false);
         std::thread::scope(|scope| {
             let (sender, partitions) = mpsc::channel();
-            let partitions =
-                partitions.into_iter().take_while(|_| !is_scan_done.load(Ordering::Relaxed));
+            let partitions = partitions
+                .into_iter()
+                .take_while(|_| !is_scan_done.load(Ordering::Relaxed));
             let read_topic_ids = move || DirTopicIds::read(disk, dir, partitions);
             let reader_thread = std::thread::Builder::new()
                 .name("replay".into())
@@ -303,13 +315,24 @@ impl EntryChain {
             let body = bytes.get(HEADER_LEN..).unwrap_or_default();
             for (record_index, record) in decode_records(body).flatten().enumerate() {
                 match record {
-                    JournalRecord::Forget { topic_id, partition, below } => forget_records
+                    JournalRecord::Forget {
+                        topic_id,
+                        partition,
+                        below,
+                    } => forget_records
                         .entry((topic_id, partition))
                         .or_default()
                         .push(((header.sequence, record_index), below)),
-                    JournalRecord::Define { log_id, topic_id, partition, topic } => {
+                    JournalRecord::Define {
+                        log_id,
+                        topic_id,
+                        partition,
+                        topic,
+                    } => {
                         let definition = ((topic_id, partition), topic.to_owned());
-                        if definitions.insert((header.process_nonce, log_id), definition).is_none()
+                        if definitions
+                            .insert((header.process_nonce, log_id), definition)
+                            .is_none()
                         {
                             on_define((topic_id, partition), topic);
                         }
@@ -320,8 +343,10 @@ impl EntryChain {
         };
 
         for (file_index, file) in self.files.iter().enumerate() {
-            let next_file_sequence =
-                self.files.get(file_index + 1).map(|file| file.first_header.sequence);
+            let next_file_sequence = self
+                .files
+                .get(file_index + 1)
+                .map(|file| file.first_header.sequence);
             let first_sequence = file.first_header.sequence;
             // The file with the first entry that is needed is missing, and with it everything before this file.
             let first_lost =
@@ -362,7 +387,11 @@ impl EntryChain {
                     Some(header) => {
                         if is_needed {
                             collect_records(&header, &bytes);
-                            self.entries.push(IntactEntry { header, file_index, position });
+                            self.entries.push(IntactEntry {
+                                header,
+                                file_index,
+                                position,
+                            });
                         }
                         position += header.padded_len();
                         next_sequence += 1;
@@ -380,14 +409,20 @@ impl EntryChain {
                     )? {
                         None => break,
                         // A file is begun only when all earlier entries are durable.
-                        Some(NextIntactEntry { proves_durable: false, .. })
-                            if next_file_sequence.is_none()
-                                && next_sequence >= self.durable_end_sequence =>
+                        Some(NextIntactEntry {
+                            proves_durable: false,
+                            ..
+                        }) if next_file_sequence.is_none()
+                            && next_sequence >= self.durable_end_sequence =>
                         {
                             self.orphans_from = Some(position);
                             break;
                         }
-                        Some(NextIntactEntry { position: later_position, header, .. }) => {
+                        Some(NextIntactEntry {
+                            position: later_position,
+                            header,
+                            ..
+                        }) => {
                             self.damage.push(JournalDamage {
                                 path: file.path.clone(),
                                 position,
@@ -446,7 +481,9 @@ impl EntryChain {
 
     /// Syncs the last journal file, because the process that wrote it may have ended before it did. First cuts off the intact entries after a torn one, because their sequence numbers will be used again.
     pub fn sync_last_file(&self, disk: &dyn Disk) -> Result<(), LogError> {
-        let Some(JournalFile { path, .. }) = self.files.last() else { return Ok(()) };
+        let Some(JournalFile { path, .. }) = self.files.last() else {
+            return Ok(());
+        };
         let to_error = |error| LogError::io(path, "sync", error);
         let file = disk.open(path, OpenMode::Write).map_err(to_error)?;
 
@@ -490,16 +527,25 @@ pub(crate) fn describe(
     path: &Path,
     file: Arc<dyn File>,
 ) -> Result<Vec<(u64, JournalItem)>, LogError> {
-    let len = file.len().map_err(|error| LogError::io(path, "read", error))?;
+    let len = file
+        .len()
+        .map_err(|error| LogError::io(path, "read", error))?;
     let mut header_bytes = [0; HEADER_LEN];
     let first_header = file
         .read_exact_at(&mut header_bytes, 0)
         .ok()
         .and_then(|()| EntryHeader::parse(&header_bytes));
-    let Some(first_header) = first_header else { return Ok(Vec::new()) };
+    let Some(first_header) = first_header else {
+        return Ok(Vec::new());
+    };
     let prefetched = AtomicU64::new(0);
-    let file =
-        JournalFile { path: path.to_owned(), file, len, first_header, prefetched_end: prefetched };
+    let file = JournalFile {
+        path: path.to_owned(),
+        file,
+        len,
+        first_header,
+        prefetched_end: prefetched,
+    };
 
     let mut items = Vec::new();
     let mut position = 0;
@@ -515,7 +561,10 @@ pub(crate) fn describe(
                 Some(record) => record.to_string(),
                 None => "a record that is not known".to_owned(),
             });
-            items.push((position, JournalItem::Entry(header.to_string(), record_lines.collect())));
+            items.push((
+                position,
+                JournalItem::Entry(header.to_string(), record_lines.collect()),
+            ));
             position += header.padded_len();
             next_sequence += 1;
             process_nonce = header.process_nonce;
@@ -530,7 +579,10 @@ pub(crate) fn describe(
             process_nonce,
             first_header.directory_id,
         )? {
-            let what = format!("entries {next_sequence} to {} are not whole", header.sequence - 1);
+            let what = format!(
+                "entries {next_sequence} to {} are not whole",
+                header.sequence - 1
+            );
             items.push((position, JournalItem::Damage(what)));
             position = later_position;
             next_sequence = header.sequence;
@@ -554,7 +606,9 @@ fn check_directory_id(file: &JournalFile, directory_id: Uuid) -> Result<(), LogE
         return Ok(());
     }
 
-    let Some(header) = EntryHeader::parse(&header_bytes) else { return Ok(()) };
+    let Some(header) = EntryHeader::parse(&header_bytes) else {
+        return Ok(());
+    };
     let is_foreign = header.directory_id != directory_id && u64::from(header.len) <= file.len;
     if is_foreign && header.is_intact(&file.read_unverified(&header, 0)?) {
         let journal_id = format_id(header.directory_id);

@@ -40,14 +40,23 @@ impl Journal {
     /// Writes the groups that a full disk kept from being written. Callers that retry after an error
     /// must do this before they add anything, or the next entry would grow with each attempt.
     pub(crate) fn commit_failed_groups(&self) -> Result<(), LogError> {
-        let last_group_id =
-            self.writer.lock().failed_groups.back().map_or(0, |group| group.pending.id);
+        let last_group_id = self
+            .writer
+            .lock()
+            .failed_groups
+            .back()
+            .map_or(0, |group| group.pending.id);
         self.commit_through(last_group_id)
     }
 
     /// The time that the quickest of the last few commits took.
     pub(crate) fn commit_time(&self) -> Duration {
-        self.writer.lock().recent_commit_times.into_iter().min().unwrap_or_default()
+        self.writer
+            .lock()
+            .recent_commit_times
+            .into_iter()
+            .min()
+            .unwrap_or_default()
     }
 
     /// The id of the last commit group that has something to write.
@@ -82,7 +91,9 @@ impl Journal {
         writer: &mut JournalWriter,
         last_group_id: u64,
     ) -> Result<Option<JournalCommit>, LogError> {
-        let Some(group) = self.take_next_group(writer, last_group_id) else { return Ok(None) };
+        let Some(group) = self.take_next_group(writer, last_group_id) else {
+            return Ok(None);
+        };
 
         // `len_max` counts a definition for each partition. Which of them are needed depends on the file that the entry goes into.
         let len_max = group.pending.len_max();
@@ -114,7 +125,12 @@ impl Journal {
         writer.next_sequence += 1;
         writer.in_flight.push_back(None);
         writer.is_growing_file = grows_file;
-        Ok(Some(JournalCommit { header, definitions, group, location }))
+        Ok(Some(JournalCommit {
+            header,
+            definitions,
+            group,
+            location,
+        }))
     }
 
     /// Takes the oldest group of journal records that is not written yet: one whose write failed earlier, or else the pending one, which a new empty group replaces. Returns `None` if it comes after `last_group_id` or has to wait.
@@ -138,13 +154,18 @@ impl Journal {
             return None;
         }
 
-        let empty_group =
-            PendingGroup::empty(pending.id + 1, writer.spare_buffers.pop().unwrap_or_default());
+        let empty_group = PendingGroup::empty(
+            pending.id + 1,
+            writer.spare_buffers.pop().unwrap_or_default(),
+        );
         let closed_group = std::mem::replace(&mut *pending, empty_group);
         let end_offset_of =
             |partition: &Arc<JournalPartition>| partition.appended_end.load(Ordering::Acquire);
         let end_offsets = closed_group.partitions.iter().map(end_offset_of).collect();
-        Some(CommitGroup { pending: closed_group, end_offsets })
+        Some(CommitGroup {
+            pending: closed_group,
+            end_offsets,
+        })
     }
 
     /// Writes and syncs a commit's journal entry, and measures how long that takes. The caller holds no lock.
@@ -156,7 +177,11 @@ impl Journal {
                 .location
                 .write_and_sync(body.align_to_pages(&[&header_bytes, &commit.definitions]))
         });
-        WrittenCommit { commit, grown_bytes: result, timing }
+        WrittenCommit {
+            commit,
+            grown_bytes: result,
+            timing,
+        }
     }
 
     /// Ends a commit of the journal, which the disk may finish in any order. Marks as durable every written entry whose predecessors all are, and requeues failed ones once no write is in flight. Returns the result of this commit's write.
@@ -179,8 +204,10 @@ impl Journal {
         writer.is_growing_file = false;
         self.writer_changed.notify_all();
 
-        while let Some(&Some(WrittenCommit { grown_bytes: Ok(grown_bytes), .. })) =
-            writer.in_flight.front()
+        while let Some(&Some(WrittenCommit {
+            grown_bytes: Ok(grown_bytes),
+            ..
+        })) = writer.in_flight.front()
             && let Some(Some(oldest)) = writer.in_flight.pop_front()
         {
             self.mark_durable(writer, oldest, grown_bytes);
@@ -193,7 +220,12 @@ impl Journal {
 
     /// Publishes that a journal entry is durable, once all entries before it are: raises the committed offset of each partition in it, and updates the statistics that throttle background work. The entry's file has grown by `grown_bytes`.
     fn mark_durable(&self, writer: &mut JournalWriter, written: WrittenCommit, grown_bytes: u64) {
-        let JournalCommit { header, group, location, .. } = written.commit;
+        let JournalCommit {
+            header,
+            group,
+            location,
+            ..
+        } = written.commit;
         writer.ring.record_written(&location, header, grown_bytes);
         writer.durable_group_id = group.pending.id;
         self.free_space.count_written(grown_bytes);
@@ -268,7 +300,11 @@ impl JournalWriter {
             return self.in_flight.is_empty() && !self.is_zero_filling;
         }
         self.in_flight.len() < COMMITS_IN_FLIGHT_MAX
-            && self.in_flight.iter().flatten().all(|written| written.grown_bytes.is_ok())
+            && self
+                .in_flight
+                .iter()
+                .flatten()
+                .all(|written| written.grown_bytes.is_ok())
     }
 
     /// Encodes the definition records that the journal entry of `pending` needs. A definition maps a partition's short log id to its topic and index, and is written once in each journal file.
@@ -292,12 +328,15 @@ impl JournalWriter {
 
     /// If the write of the oldest journal entry in flight has failed, requeues it and all later ones, so that they are written again at the same position and with the same sequence numbers.
     fn requeue_failed_commits(&mut self) {
-        let Some(Some(failed_commit)) = self.in_flight.front() else { return };
+        let Some(Some(failed_commit)) = self.in_flight.front() else {
+            return;
+        };
         self.next_sequence = failed_commit.commit.header.sequence;
         // The definitions in these entries may not have been written. Defining a partition twice does no harm.
         self.defined_log_ids.clear();
         let later_commits = self.in_flight.len() - 1;
-        self.ring.rewind(&failed_commit.commit.location, later_commits);
+        self.ring
+            .rewind(&failed_commit.commit.location, later_commits);
 
         for written in self.in_flight.drain(..).flatten().rev() {
             self.failed_groups.push_front(written.commit.group);

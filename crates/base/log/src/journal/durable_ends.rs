@@ -68,7 +68,11 @@ impl DurableEnd {
 
         let mut cursor = Cursor(checksummed_bytes);
         let key = (Uuid::from_bytes(cursor.array()?), cursor.i32()?);
-        Some(DurableEnd { key, end_offset: Offset(cursor.i64()?), sequence: cursor.u64()? })
+        Some(DurableEnd {
+            key,
+            end_offset: Offset(cursor.i64()?),
+            sequence: cursor.u64()?,
+        })
     }
 }
 
@@ -114,7 +118,12 @@ impl DurableEndsFile {
             table.load_slot(index, DurableEnd::decode(slot, directory_id));
         }
         table.bytes = bytes;
-        DurableEndsFile { disk: disk.clone(), path, directory_id, table: Mutex::new(table) }
+        DurableEndsFile {
+            disk: disk.clone(),
+            path,
+            directory_id,
+            table: Mutex::new(table),
+        }
     }
 
     /// The sequence number of the first journal entry that is not known to be durable.
@@ -124,7 +133,12 @@ impl DurableEndsFile {
 
     /// The ends of the partitions. The journal may have voided some of them.
     pub fn partitions(&self) -> Vec<DurableEnd> {
-        self.table.lock().slots.values().map(|(_, end)| *end).collect()
+        self.table
+            .lock()
+            .slots
+            .values()
+            .map(|(_, end)| *end)
+            .collect()
     }
 
     /// Records that startup has synced all journal entries before `next_sequence`.
@@ -140,8 +154,11 @@ impl DurableEndsFile {
     ) {
         let mut table = self.table.lock();
         table.next_sequence = sequence + 1;
-        let journal_slot =
-            DurableEnd { key: JOURNAL_KEY, end_offset: Offset::ZERO, sequence: sequence + 1 };
+        let journal_slot = DurableEnd {
+            key: JOURNAL_KEY,
+            end_offset: Offset::ZERO,
+            sequence: sequence + 1,
+        };
         table.set_slot(0, &journal_slot.encode(self.directory_id));
 
         for (partition, end_offset) in partitions {
@@ -162,7 +179,9 @@ impl DurableEndsFile {
     /// Frees the slots that the catalogue covers, now that it needs no journal entry before `start`.
     pub fn release_before(&self, start: u64) {
         let mut table = self.table.lock();
-        let SlotTable { slots, free_slots, .. } = &mut *table;
+        let SlotTable {
+            slots, free_slots, ..
+        } = &mut *table;
         let covered = slots.extract_if(.., |_, (_, end)| end.sequence < start);
         free_slots.extend(covered.map(|(_, (index, _))| index));
     }
@@ -176,7 +195,9 @@ impl DurableEndsFile {
         sequence: u64,
     ) {
         // A commit and a sync of the segment may end in any order.
-        let recorded_end = partition.recorded_end.fetch_max(end_offset.0, Ordering::AcqRel);
+        let recorded_end = partition
+            .recorded_end
+            .fetch_max(end_offset.0, Ordering::AcqRel);
         if recorded_end >= end_offset.0 {
             return;
         }
@@ -184,9 +205,16 @@ impl DurableEndsFile {
         let key = (partition.topic_id, partition.index);
         let index = match table.slots.get(&key) {
             Some((index, _)) => *index,
-            None => table.free_slots.pop().unwrap_or(table.bytes.len() / SLOT_BYTES),
+            None => table
+                .free_slots
+                .pop()
+                .unwrap_or(table.bytes.len() / SLOT_BYTES),
         };
-        let durable_end = DurableEnd { key, end_offset, sequence };
+        let durable_end = DurableEnd {
+            key,
+            end_offset,
+            sequence,
+        };
         table.slots.insert(key, (index, durable_end));
         table.set_slot(index, &durable_end.encode(self.directory_id));
     }
@@ -264,7 +292,10 @@ impl SlotTable {
                 continue;
             };
             let position = first * SLOT_BYTES;
-            let bytes = self.bytes.get(position..(last + 1) * SLOT_BYTES).unwrap_or_default();
+            let bytes = self
+                .bytes
+                .get(position..(last + 1) * SLOT_BYTES)
+                .unwrap_or_default();
             file.write_all_at(&[IoSlice::new(bytes)], position as u64)?;
         }
         Ok(())

@@ -55,21 +55,43 @@ pub(super) struct EntryHeader {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum JournalRecord<'a> {
     /// From here on in this file, `log_id` stands for this partition.
-    Define { log_id: u32, topic_id: Uuid, partition: i32, topic: &'a str },
+    Define {
+        log_id: u32,
+        topic_id: Uuid,
+        partition: i32,
+        topic: &'a str,
+    },
     /// Batches at a position of a segment.
-    Write { log_id: u32, base_offset: Offset, position: u32, batches: &'a [u8] },
+    Write {
+        log_id: u32,
+        base_offset: Offset,
+        position: u32,
+        batches: &'a [u8],
+    },
     /// Earlier records about the partition's segments with lower base offsets must not be replayed.
     /// These segments are gone, or they were synced and may hold something else from now on.
-    Forget { topic_id: Uuid, partition: i32, below: Offset },
+    Forget {
+        topic_id: Uuid,
+        partition: i32,
+        below: Offset,
+    },
     /// The partition's checkpoint offsets: where it begins and how far it is durable.
-    Marks { log_id: u32, offsets: CheckpointOffsets },
+    Marks {
+        log_id: u32,
+        offsets: CheckpointOffsets,
+    },
 }
 
 impl JournalRecord<'_> {
     /// Appends the encoded record to the body of a journal entry: its kind, and then its fields in big-endian order. `log_id` is the short id that a `Define` record gives to a partition.
     pub fn encode_into(&self, body: &mut Vec<u8>) {
         match *self {
-            JournalRecord::Define { log_id, topic_id, partition, topic } => {
+            JournalRecord::Define {
+                log_id,
+                topic_id,
+                partition,
+                topic,
+            } => {
                 body.push(KIND_DEFINE);
                 body.extend(log_id.to_be_bytes());
                 body.extend(topic_id.as_bytes());
@@ -77,11 +99,20 @@ impl JournalRecord<'_> {
                 body.extend(u16::try_from(topic.len()).unwrap_or(u16::MAX).to_be_bytes());
                 body.extend(topic.as_bytes());
             }
-            JournalRecord::Write { log_id, base_offset, position, batches } => {
+            JournalRecord::Write {
+                log_id,
+                base_offset,
+                position,
+                batches,
+            } => {
                 encode_write_header(body, log_id, base_offset, position, batches.len());
                 body.extend(batches);
             }
-            JournalRecord::Forget { topic_id, partition, below } => {
+            JournalRecord::Forget {
+                topic_id,
+                partition,
+                below,
+            } => {
                 body.push(KIND_FORGET);
                 body.extend(topic_id.as_bytes());
                 body.extend(partition.to_be_bytes());
@@ -90,7 +121,11 @@ impl JournalRecord<'_> {
             JournalRecord::Marks { log_id, offsets } => {
                 body.push(KIND_MARKS);
                 body.extend(log_id.to_be_bytes());
-                for offset in [offsets.log_start, offsets.recovery_point, offsets.durable_end] {
+                for offset in [
+                    offsets.log_start,
+                    offsets.recovery_point,
+                    offsets.durable_end,
+                ] {
                     body.extend(offset.0.to_be_bytes());
                 }
             }
@@ -116,24 +151,43 @@ pub(super) fn encode_write_header(
 impl fmt::Display for JournalRecord<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            JournalRecord::Define { log_id, topic_id, partition, topic } => write!(
+            JournalRecord::Define {
+                log_id,
+                topic_id,
+                partition,
+                topic,
+            } => write!(
                 f,
                 "define log: {log_id} topic: {topic} partition: {partition} topicId: {}",
                 names::format_id(*topic_id)
             ),
-            JournalRecord::Write { log_id, base_offset, position, batches } => write!(
+            JournalRecord::Write {
+                log_id,
+                base_offset,
+                position,
+                batches,
+            } => write!(
                 f,
                 "write log: {log_id} segment: {base_offset} position: {position} size: {}",
                 batches.len()
             ),
-            JournalRecord::Forget { topic_id, partition, below } => write!(
+            JournalRecord::Forget {
+                topic_id,
+                partition,
+                below,
+            } => write!(
                 f,
                 "forget topicId: {} partition: {partition} below: {below}",
                 names::format_id(*topic_id)
             ),
             JournalRecord::Marks {
                 log_id,
-                offsets: CheckpointOffsets { log_start, recovery_point, durable_end },
+                offsets:
+                    CheckpointOffsets {
+                        log_start,
+                        recovery_point,
+                        durable_end,
+                    },
             } => {
                 write!(
                     f,
@@ -147,8 +201,16 @@ impl fmt::Display for JournalRecord<'_> {
 
 impl fmt::Display for EntryHeader {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let EntryHeader { sequence, process_nonce, len, .. } = self;
-        write!(f, "entry: {sequence} size: {len} life: {process_nonce:016x}")
+        let EntryHeader {
+            sequence,
+            process_nonce,
+            len,
+            ..
+        } = self;
+        write!(
+            f,
+            "entry: {sequence} size: {len} life: {process_nonce:016x}"
+        )
     }
 }
 
@@ -174,8 +236,9 @@ impl EntryHeader {
         put(self.directory_id.as_bytes());
 
         let checksummed_bytes = bytes.get(CRC_COVERAGE_START..).unwrap_or_default();
-        let parts: Vec<&[u8]> =
-            std::iter::once(checksummed_bytes).chain(body.iter().copied()).collect();
+        let parts: Vec<&[u8]> = std::iter::once(checksummed_bytes)
+            .chain(body.iter().copied())
+            .collect();
         let crc = records::crc::crc32c_parts(&parts);
         if let Some(field) = bytes.get_mut(CRC_POSITION..CRC_COVERAGE_START) {
             field.copy_from_slice(&crc.to_be_bytes());
@@ -216,13 +279,17 @@ impl EntryHeader {
 
     /// Whether this entry proves that the entry with number `sequence` was durable.
     pub fn proves_durable(&self, sequence: u64) -> bool {
-        sequence < self.sequence.saturating_sub(u64::from(self.in_flight_before))
+        sequence
+            < self
+                .sequence
+                .saturating_sub(u64::from(self.in_flight_before))
     }
 
     /// Whether `entry`, which begins with this header, has the right length and checksum.
     pub fn is_intact(&self, entry: &[u8]) -> bool {
-        let stored_crc =
-            entry.get(CRC_POSITION..CRC_COVERAGE_START).and_then(|crc| crc.try_into().ok());
+        let stored_crc = entry
+            .get(CRC_POSITION..CRC_COVERAGE_START)
+            .and_then(|crc| crc.try_into().ok());
         let checksummed_bytes = entry.get(CRC_COVERAGE_START..).unwrap_or_default();
         u32::try_from(entry.len()) == Ok(self.len)
             && stored_crc.map(u32::from_be_bytes) == Some(records::crc::crc32c(checksummed_bytes))
@@ -271,7 +338,12 @@ fn decode_record<'a>(cursor: &mut Cursor<'a>) -> Option<JournalRecord<'a>> {
             let partition = cursor.i32()?;
             let len = cursor.u16()?;
             let topic = std::str::from_utf8(cursor.take(usize::from(len))?).ok()?;
-            JournalRecord::Define { log_id, topic_id, partition, topic }
+            JournalRecord::Define {
+                log_id,
+                topic_id,
+                partition,
+                topic,
+            }
         }
         KIND_WRITE => {
             let log_id = cursor.u32()?;
@@ -287,7 +359,11 @@ fn decode_record<'a>(cursor: &mut Cursor<'a>) -> Option<JournalRecord<'a>> {
         KIND_FORGET => {
             let topic_id = Uuid::from_bytes(cursor.array()?);
             let partition = cursor.i32()?;
-            JournalRecord::Forget { topic_id, partition, below: Offset(cursor.i64()?) }
+            JournalRecord::Forget {
+                topic_id,
+                partition,
+                below: Offset(cursor.i64()?),
+            }
         }
         KIND_MARKS => {
             let log_id = cursor.u32()?;
@@ -296,7 +372,11 @@ fn decode_record<'a>(cursor: &mut Cursor<'a>) -> Option<JournalRecord<'a>> {
             let durable_end = Offset(cursor.i64()?);
             JournalRecord::Marks {
                 log_id,
-                offsets: CheckpointOffsets { log_start, recovery_point, durable_end },
+                offsets: CheckpointOffsets {
+                    log_start,
+                    recovery_point,
+                    durable_end,
+                },
             }
         }
         _ => return None,
@@ -321,14 +401,23 @@ mod tests {
     fn entries_round_trip_and_bit_flips_are_detected() {
         let topic_id = Uuid::from_u128(5);
         let all = [
-            JournalRecord::Define { log_id: 3, topic_id, partition: 12, topic: "größe" },
+            JournalRecord::Define {
+                log_id: 3,
+                topic_id,
+                partition: 12,
+                topic: "größe",
+            },
             JournalRecord::Write {
                 log_id: 3,
                 base_offset: Offset(40),
                 position: 99,
                 batches: b"batches",
             },
-            JournalRecord::Forget { topic_id, partition: 12, below: Offset::MAX },
+            JournalRecord::Forget {
+                topic_id,
+                partition: 12,
+                below: Offset::MAX,
+            },
             JournalRecord::Marks {
                 log_id: 3,
                 offsets: CheckpointOffsets {
@@ -353,7 +442,10 @@ mod tests {
             let mut flipped = entry.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
             let read = EntryHeader::parse(&flipped);
-            assert!(!read.is_some_and(|header| header.is_intact(&flipped)), "bit {bit}");
+            assert!(
+                !read.is_some_and(|header| header.is_intact(&flipped)),
+                "bit {bit}"
+            );
         }
     }
 
@@ -368,7 +460,11 @@ mod tests {
         };
         write.encode_into(&mut body);
         for len in 1..body.len() {
-            assert_eq!(decode_records(&body[..len]).collect::<Vec<_>>(), [None], "{len}");
+            assert_eq!(
+                decode_records(&body[..len]).collect::<Vec<_>>(),
+                [None],
+                "{len}"
+            );
         }
         assert_eq!(decode_records(&[99]).collect::<Vec<_>>(), [None]);
     }

@@ -12,7 +12,9 @@ use crate::timeline::run_traced;
 impl Journal {
     /// Writes the next step of zeros ahead of the journal's entries, if one is due. A lack of disk space or file descriptors is no error.
     pub(crate) fn zero_fill_ahead(&self) -> Result<(), LogError> {
-        let Some(range) = self.begin_zero_fill()? else { return Ok(()) };
+        let Some(range) = self.begin_zero_fill()? else {
+            return Ok(());
+        };
         let (outcome, _) = run_traced(&self.env, "filling", || range.fill());
         self.end_zero_fill(outcome).map(drop)
     }

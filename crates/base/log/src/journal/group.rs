@@ -81,7 +81,11 @@ impl PendingGroup {
     /// Size of the partition's batches in this group.
     pub(super) fn bytes_of(&self, partition: &JournalPartition) -> usize {
         let is_in_group = partition.last_group_id.load(Ordering::Relaxed) == self.id;
-        if is_in_group { partition.bytes_in_group.load(Ordering::Relaxed) } else { 0 }
+        if is_in_group {
+            partition.bytes_in_group.load(Ordering::Relaxed)
+        } else {
+            0
+        }
     }
 
     /// The largest size that this group can have as an entry.

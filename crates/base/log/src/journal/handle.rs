@@ -21,7 +21,8 @@ impl JournalHandle {
     /// Durably records that nothing the journal has so far about segments with base offsets below
     /// `below` may be replayed.
     pub fn forget_segments_below(&self, below: Offset) -> Result<(), LogError> {
-        self.journal.forget_segments(&[(self.partition.topic_id, self.partition.index)], below)
+        self.journal
+            .forget_segments(&[(self.partition.topic_id, self.partition.index)], below)
     }
 
     /// Durably records where the log begins and how far it is durable.
@@ -33,14 +34,19 @@ impl JournalHandle {
 
     /// Like [`JournalHandle::commit_offsets`], but with the next commit, whenever that is.
     pub fn queue_offsets(&self, offsets: CheckpointOffsets) {
-        self.journal.queue_offsets(&self.partition, offsets, OffsetsReason::Requested);
+        self.journal
+            .queue_offsets(&self.partition, offsets, OffsetsReason::Requested);
     }
 
     /// Like [`JournalHandle::queue_offsets`], but in a proof entry and without the log start.
     pub fn queue_offsets_for_proof(&self, recovery_point: Offset, durable_end: Offset) {
-        let offsets =
-            CheckpointOffsets { recovery_point, durable_end, ..CheckpointOffsets::default() };
-        self.journal.queue_offsets(&self.partition, offsets, OffsetsReason::Proof);
+        let offsets = CheckpointOffsets {
+            recovery_point,
+            durable_end,
+            ..CheckpointOffsets::default()
+        };
+        self.journal
+            .queue_offsets(&self.partition, offsets, OffsetsReason::Proof);
     }
 
     /// Records that a sync of its segment has made the partition durable beyond what the journal says, so that the next proof entry has its checkpoint offsets.
@@ -69,12 +75,17 @@ impl JournalHandle {
     pub fn commit_truncation(&self, offsets: CheckpointOffsets) -> Result<(), LogError> {
         let new_end = offsets.durable_end.0;
         self.journal.commit_failed_groups()?;
-        self.partition.appended_end.fetch_min(new_end, Ordering::AcqRel);
-        self.journal.queue_offsets(&self.partition, offsets, OffsetsReason::Truncated);
+        self.partition
+            .appended_end
+            .fetch_min(new_end, Ordering::AcqRel);
+        self.journal
+            .queue_offsets(&self.partition, offsets, OffsetsReason::Truncated);
         self.journal.commit()?;
         // Any commit with records after the new end has finished by now, so nothing raises this
         // again.
-        self.partition.committed_end.fetch_min(new_end, Ordering::AcqRel);
+        self.partition
+            .committed_end
+            .fetch_min(new_end, Ordering::AcqRel);
         // The entry has voided the partition's slot in the `durable-ends` file.
         self.partition.recorded_end.store(0, Ordering::Release);
         Ok(())

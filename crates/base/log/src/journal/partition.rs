@@ -54,6 +54,11 @@ impl JournalPartition {
         let log_id = self.log_id;
         let topic_id = self.topic_id;
         let partition = self.index;
-        JournalRecord::Define { log_id, topic_id, partition, topic: &self.topic }
+        JournalRecord::Define {
+            log_id,
+            topic_id,
+            partition,
+            topic: &self.topic,
+        }
     }
 }

@@ -128,7 +128,9 @@ pub(super) fn replay_unwritten(
     replay.partition_filter = Some(unwritten);
     replay.run()?;
     // The other partitions are in use, or may be deleted meanwhile.
-    replay.partitions.retain(|partition| unwritten.contains(&partition.key));
+    replay
+        .partitions
+        .retain(|partition| unwritten.contains(&partition.key));
     rewrite::sync_replayed_files(disk, dir, &replay.partitions)?;
     Ok(replay.report.unwritten)
 }
@@ -163,7 +165,8 @@ impl ReplayWindow {
         let range = self.used_len..self.used_len + len;
         self.used_len = range.end;
         if self.bytes.len() < range.end {
-            self.bytes.reserve_exact(range.end.max(WINDOW_BYTES) - self.bytes.len());
+            self.bytes
+                .reserve_exact(range.end.max(WINDOW_BYTES) - self.bytes.len());
             self.bytes.resize(range.end, 0);
         }
         range
@@ -252,20 +255,39 @@ impl<'a> JournalReplay<'a> {
             // The catalogue was written after this record, and already reflects it.
             JournalRecord::Marks { .. } | JournalRecord::Forget { .. }
                 if sequence < self.catalogue.offsets_replay_start => {}
-            JournalRecord::Define { log_id, topic_id, partition, topic } => {
+            JournalRecord::Define {
+                log_id,
+                topic_id,
+                partition,
+                topic,
+            } => {
                 self.bind_log_id(log_id, (topic_id, partition), topic);
             }
-            JournalRecord::Write { log_id, base_offset, position, batches } => {
+            JournalRecord::Write {
+                log_id,
+                base_offset,
+                position,
+                batches,
+            } => {
                 let batches = record_end.saturating_sub(batches.len())..record_end;
                 self.recover_definition(process_nonce, log_id);
                 // The definition was in a damaged entry, and there is no other. So nobody knows
                 // whose batches these are.
-                let Some(index) = self.index_by_log_id.get(&log_id) else { return };
-                let Some(partition) = self.partitions.get_mut(*index) else { return };
-                let is_selected =
-                    self.partition_filter.is_none_or(|keys| keys.contains(&partition.key));
+                let Some(index) = self.index_by_log_id.get(&log_id) else {
+                    return;
+                };
+                let Some(partition) = self.partitions.get_mut(*index) else {
+                    return;
+                };
+                let is_selected = self
+                    .partition_filter
+                    .is_none_or(|keys| keys.contains(&partition.key));
                 if is_selected && !is_forgotten(self.chain, partition.key, base_offset, location) {
-                    partition.add(SegmentWrite { base_offset, position, batch_range: batches });
+                    partition.add(SegmentWrite {
+                        base_offset,
+                        position,
+                        batch_range: batches,
+                    });
                 }
             }
             JournalRecord::Marks { log_id, offsets } => {
@@ -274,7 +296,9 @@ impl<'a> JournalReplay<'a> {
                 if let Some(partition_replay) = index.and_then(|index| self.partitions.get(*index))
                 {
                     // Offsets only rise, unless the log is truncated. Then the partition was forgotten first.
-                    let entry = self.catalogue.entry(partition_replay.key, &partition_replay.topic);
+                    let entry = self
+                        .catalogue
+                        .entry(partition_replay.key, &partition_replay.topic);
                     entry.offsets = entry.offsets.max_per_field(offsets);
                     entry.clean_close = None;
                     if let Some((_, _, old_entry)) =
@@ -289,11 +313,17 @@ impl<'a> JournalReplay<'a> {
             }
             // This only voids writes, which is checked for each write above.
             JournalRecord::Forget { below, .. } if below < Offset::MAX => {}
-            JournalRecord::Forget { topic_id, partition, .. } => {
+            JournalRecord::Forget {
+                topic_id,
+                partition,
+                ..
+            } => {
                 // If the partition was only truncated, its new offsets follow in the same entry.
                 let key = (topic_id, partition);
-                self.last_forgotten =
-                    self.catalogue.remove(key).map(|entry| (sequence, key, entry));
+                self.last_forgotten = self
+                    .catalogue
+                    .remove(key)
+                    .map(|entry| (sequence, key, entry));
             }
         }
     }
@@ -302,7 +332,9 @@ impl<'a> JournalReplay<'a> {
     fn bind_log_id(&mut self, log_id: u32, key: TopicIdPartition, topic: &str) {
         let existing_index = self.index_by_key.get(&key).copied();
         let has_same_topic = |index: &usize| {
-            self.partitions.get(*index).is_some_and(|partition| partition.topic == topic)
+            self.partitions
+                .get(*index)
+                .is_some_and(|partition| partition.topic == topic)
         };
         let index = existing_index.filter(has_same_topic).unwrap_or_else(|| {
             self.partitions.push(PartitionReplay::new(
@@ -329,7 +361,11 @@ impl<'a> JournalReplay<'a> {
 
     /// Does the queued writes from the journal to the segments, and raises each partition's durable end in the catalogue. A partition that gets records beyond its recovery point, or lacks disk space, no longer counts as closed cleanly.
     fn flush_writes(&mut self) -> Result<(), LogError> {
-        let bytes = self.window.bytes.get(..self.window.used_len).unwrap_or_default();
+        let bytes = self
+            .window
+            .bytes
+            .get(..self.window.used_len)
+            .unwrap_or_default();
         let threads = self.disk.threads_max();
         let stats = rewrite::write_pending(self.disk, threads, &mut self.partitions, bytes)?;
         self.window.used_len = 0;

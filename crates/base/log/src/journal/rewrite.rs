@@ -95,7 +95,11 @@ enum DirState {
 
 impl DirState {
     fn for_topic_id(dir_topic_id: Uuid, key: TopicIdPartition) -> DirState {
-        if dir_topic_id == key.0 { DirState::Ready } else { DirState::OtherTopic }
+        if dir_topic_id == key.0 {
+            DirState::Ready
+        } else {
+            DirState::OtherTopic
+        }
     }
 }
 
@@ -132,7 +136,9 @@ fn leaves_log_dir(dir: &Path, topic: &str, path: &Path) -> bool {
 
 /// Reads which topic owns a partition directory, if it exists and says so.
 fn read_topic_id(disk: &dyn Disk, path: &Path) -> Option<Uuid> {
-    let metadata = disk.read(&path.join(names::PARTITION_METADATA), METADATA_BYTES_MAX).ok()?;
+    let metadata = disk
+        .read(&path.join(names::PARTITION_METADATA), METADATA_BYTES_MAX)
+        .ok()?;
     parse_topic_id(&metadata)
 }
 
@@ -165,15 +171,25 @@ pub(super) fn write_pending(
     partitions: &mut [PartitionReplay],
     journal_bytes: &[u8],
 ) -> Result<WriteStats, LogError> {
-    let writer = ReplayWriter { disk, journal_bytes };
-    let mut pending_partitions: Vec<_> =
-        partitions.iter_mut().filter(|partition| !partition.pending_writes.is_empty()).collect();
+    let writer = ReplayWriter {
+        disk,
+        journal_bytes,
+    };
+    let mut pending_partitions: Vec<_> = partitions
+        .iter_mut()
+        .filter(|partition| !partition.pending_writes.is_empty())
+        .collect();
     // If two topics claim the same directory, the first one to write gets it.
     pending_partitions.sort_by_key(|partition| {
-        partition.pending_writes.first().map(|write| write.batch_range.start)
+        partition
+            .pending_writes
+            .first()
+            .map(|write| write.batch_range.start)
     });
 
-    let threads = threads.min(pending_partitions.len() / PARTITIONS_PER_THREAD_MIN).max(1);
+    let threads = threads
+        .min(pending_partitions.len() / PARTITIONS_PER_THREAD_MIN)
+        .max(1);
     if threads == 1 {
         return writer.write_partitions(pending_partitions);
     }
@@ -199,19 +215,25 @@ pub(super) fn write_pending(
     };
 
     std::thread::scope(|scope| {
-        let spawn =
-            |_| std::thread::Builder::new().name("replay".into()).spawn_scoped(scope, write_shards);
+        let spawn = |_| {
+            std::thread::Builder::new()
+                .name("replay".into())
+                .spawn_scoped(scope, write_shards)
+        };
         // If a thread cannot be started, the others do its work.
         let helper_threads: Vec<_> = (1..threads).filter_map(|n| spawn(n).ok()).collect();
         let local_result = write_shards();
-        helper_threads.into_iter().fold(local_result, |total, thread| {
-            let thread_stats =
-                thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-            let mut total = total?;
-            let thread_stats = thread_stats?;
-            total.add(thread_stats);
-            Ok(total)
-        })
+        helper_threads
+            .into_iter()
+            .fold(local_result, |total, thread| {
+                let thread_stats = thread
+                    .join()
+                    .unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+                let mut total = total?;
+                let thread_stats = thread_stats?;
+                total.add(thread_stats);
+                Ok(total)
+            })
     })
 }
 
@@ -253,10 +275,15 @@ impl ReplayWriter<'_> {
         }
 
         let batches = |write: &SegmentWrite| {
-            self.journal_bytes.get(write.batch_range.clone()).unwrap_or_default()
+            self.journal_bytes
+                .get(write.batch_range.clone())
+                .unwrap_or_default()
         };
         // Even if they cannot be written now, the records are durable in the journal.
-        let end_offset = writes.iter().filter_map(|write| end_offset_of(batches(write))).max();
+        let end_offset = writes
+            .iter()
+            .filter_map(|write| end_offset_of(batches(write)))
+            .max();
         partition.end_offset = partition.end_offset.max(end_offset);
         if partition.lacks_space {
             return Ok(());
@@ -279,7 +306,10 @@ fn count_adjacent_writes(writes: &[SegmentWrite]) -> usize {
         let end = u64::from(previous.position) + previous.batch_range.len() as u64;
         previous.base_offset == next.base_offset && end == u64::from(next.position)
     };
-    let pairs = writes.iter().zip(writes.iter().skip(1)).take(COALESCED_WRITES_MAX - 1);
+    let pairs = writes
+        .iter()
+        .zip(writes.iter().skip(1))
+        .take(COALESCED_WRITES_MAX - 1);
     1 + pairs.take_while(|pair| is_adjacent(*pair)).count()
 }
 
@@ -330,17 +360,30 @@ impl PartitionReplay {
         segment: &mut Option<OpenSegment>,
         writes: &[SegmentWrite],
     ) -> Result<u64, LogError> {
-        let Some(first_write) = writes.first() else { return Ok(0) };
+        let Some(first_write) = writes.first() else {
+            return Ok(0);
+        };
         let batches = |write: &SegmentWrite| {
-            writer.journal_bytes.get(write.batch_range.clone()).unwrap_or_default()
+            writer
+                .journal_bytes
+                .get(write.batch_range.clone())
+                .unwrap_or_default()
         };
         let position = u64::from(first_write.position);
-        let open_segment =
-            match segment.take().filter(|cached| cached.base_offset == first_write.base_offset) {
-                Some(cached) => cached,
-                None => self.open_segment(writer.disk, first_write.base_offset)?,
-            };
-        let OpenSegment { path, file, len, modified_ms, .. } = segment.insert(open_segment);
+        let open_segment = match segment
+            .take()
+            .filter(|cached| cached.base_offset == first_write.base_offset)
+        {
+            Some(cached) => cached,
+            None => self.open_segment(writer.disk, first_write.base_offset)?,
+        };
+        let OpenSegment {
+            path,
+            file,
+            len,
+            modified_ms,
+            ..
+        } = segment.insert(open_segment);
 
         if position > *len {
             // What belongs there was synced, or was in a journal entry that is damaged. Recovery quarantines the missing range, and keeps the records after it.
@@ -350,7 +393,10 @@ impl PartitionReplay {
             );
         }
 
-        let buffers: Vec<_> = writes.iter().map(|write| IoSlice::new(batches(write))).collect();
+        let buffers: Vec<_> = writes
+            .iter()
+            .map(|write| IoSlice::new(batches(write)))
+            .collect();
         file.write_all_at(&buffers, position)
             .map_err(|error| LogError::from_write(path, "write", error))?;
         // If the time cannot be set, the records are only kept for longer.
@@ -369,7 +415,11 @@ impl PartitionReplay {
                     .map_err(|error| LogError::from_write(&self.path, "create", error))?;
                 let metadata_path = self.path.join(names::PARTITION_METADATA);
                 let (topic_id, _) = self.key;
-                files::write(disk, &metadata_path, format_partition_metadata(topic_id).as_bytes())?;
+                files::write(
+                    disk,
+                    &metadata_path,
+                    format_partition_metadata(topic_id).as_bytes(),
+                )?;
                 DirState::Ready
             }
         };
@@ -390,7 +440,13 @@ impl PartitionReplay {
         if self.written_segments.last() != Some(&base_offset) {
             self.written_segments.push(base_offset);
         }
-        Ok(OpenSegment { base_offset, path, file, len, modified_ms })
+        Ok(OpenSegment {
+            base_offset,
+            path,
+            file,
+            len,
+            modified_ms,
+        })
     }
 }
 
@@ -401,8 +457,11 @@ pub(super) fn sync_replayed_files(
     partitions: &[PartitionReplay],
 ) -> Result<(), LogError> {
     let mut paths = Vec::new();
-    let written_partitions =
-        || partitions.iter().filter(|partition| partition.dir_state == DirState::Ready);
+    let written_partitions = || {
+        partitions
+            .iter()
+            .filter(|partition| partition.dir_state == DirState::Ready)
+    };
     for partition in written_partitions() {
         let name = |base_offset: &Offset| names::segment_file(*base_offset, names::LOG);
         paths.push(partition.path.join(names::PARTITION_METADATA));
@@ -417,7 +476,9 @@ pub(super) fn sync_replayed_files(
     paths.sort();
     paths.dedup();
     if paths.len() > INDIVIDUAL_SYNCS_MAX {
-        return disk.sync_all(dir).map_err(|error| LogError::io(dir, "sync", error));
+        return disk
+            .sync_all(dir)
+            .map_err(|error| LogError::io(dir, "sync", error));
     }
 
     for path in &paths {
@@ -429,7 +490,11 @@ pub(super) fn sync_replayed_files(
     for partition in written_partitions() {
         files::sync_dir(disk, &partition.path)?;
     }
-    if paths.is_empty() { Ok(()) } else { files::sync_dir(disk, dir) }
+    if paths.is_empty() {
+        Ok(())
+    } else {
+        files::sync_dir(disk, dir)
+    }
 }
 
 /// Returns the offset after the last of these batches.

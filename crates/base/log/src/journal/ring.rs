@@ -48,7 +48,11 @@ impl RingFile {
     /// Returns a descriptor of the file that nobody else uses, and opens one if necessary. The kernel reports a failed write-back once
     /// to each descriptor, so of two syncs that share one, the wrong one might get the error.
     fn exclusive_descriptor(&mut self, disk: &dyn Disk) -> Result<Arc<dyn File>, LogError> {
-        if let Some(unused) = self.descriptors.iter().find(|file| Arc::strong_count(file) == 1) {
+        if let Some(unused) = self
+            .descriptors
+            .iter()
+            .find(|file| Arc::strong_count(file) == 1)
+        {
             return Ok(unused.clone());
         }
         let opened = disk.open(&self.path, OpenMode::Direct);
@@ -58,7 +62,8 @@ impl RingFile {
 
     /// Whether the file has entries from the sequence number `first_needed` on.
     fn is_needed(&self, first_needed: u64) -> bool {
-        self.last_sequence.is_some_and(|last_sequence| last_sequence >= first_needed)
+        self.last_sequence
+            .is_some_and(|last_sequence| last_sequence >= first_needed)
     }
 }
 
@@ -207,7 +212,9 @@ impl FileRing {
                 next_index
             }
         };
-        let Some(ring_file) = self.files.get_mut(file_index) else { return Err(LogError::Closed) };
+        let Some(ring_file) = self.files.get_mut(file_index) else {
+            return Err(LogError::Closed);
+        };
         Ok(EntryLocation {
             file_generation: self.file_generation,
             file_index,
@@ -233,12 +240,15 @@ impl FileRing {
     /// After a failed write, truncates and syncs the current journal file at the write position. This removes the intact entries that followed the failed one, whose sequence numbers will be used again.
     fn remove_orphaned_entries(&mut self, disk: &dyn Disk) -> Result<(), LogError> {
         if self.has_orphans
-            && let Some(ring_file) = self.current_index.and_then(|index| self.files.get_mut(index))
+            && let Some(ring_file) = self
+                .current_index
+                .and_then(|index| self.files.get_mut(index))
         {
             let file = ring_file.exclusive_descriptor(disk)?;
             file.set_len(self.position)
                 .map_err(|error| LogError::from_write(&ring_file.path, "truncate", error))?;
-            file.sync_data().map_err(|error| LogError::io(&ring_file.path, "sync", error))?;
+            file.sync_data()
+                .map_err(|error| LogError::io(&ring_file.path, "sync", error))?;
             ring_file.filled_len = self.position;
             self.has_orphans = false;
         }
@@ -272,7 +282,11 @@ impl FileRing {
         &mut self,
         disk: &dyn Disk,
     ) -> Result<Option<ZeroFillRange>, LogError> {
-        let Some(FillProgress { file_index: existing_index, available_bytes, target_bytes }) = self
+        let Some(FillProgress {
+            file_index: existing_index,
+            available_bytes,
+            target_bytes,
+        }) = self
             .fill_progress()
             .filter(|progress| progress.available_bytes < progress.target_bytes)
         else {
@@ -283,14 +297,22 @@ impl FileRing {
             Some(index) => index,
             None => self.add_file(disk)?,
         };
-        let Some(ring_file) = self.files.get_mut(file_index) else { return Err(LogError::Closed) };
+        let Some(ring_file) = self.files.get_mut(file_index) else {
+            return Err(LogError::Closed);
+        };
         let len = FILL_STEP_BYTES
             .min(target_bytes - available_bytes)
             .min(self.file_bytes.saturating_sub(ring_file.filled_len));
         let len = len / ALIGNMENT * ALIGNMENT;
         let file = ring_file.exclusive_descriptor(disk)?;
         let path = ring_file.path.clone();
-        let range = ZeroFillRange { file_index, file, path, position: ring_file.filled_len, len };
+        let range = ZeroFillRange {
+            file_index,
+            file,
+            path,
+            position: ring_file.filled_len,
+            len,
+        };
         Ok((len > 0).then_some(range))
     }
 
@@ -305,7 +327,9 @@ impl FileRing {
         let current_file = self.files.get(self.current_index?)?;
         if current_file.filled_len + ALIGNMENT <= self.file_bytes {
             let available_bytes = current_file.filled_len.saturating_sub(self.position);
-            let target_bytes = current_file.filled_len.clamp(FILL_AHEAD_MIN, FILL_AHEAD_MAX);
+            let target_bytes = current_file
+                .filled_len
+                .clamp(FILL_AHEAD_MIN, FILL_AHEAD_MAX);
             return Some(FillProgress {
                 file_index: self.current_index,
                 available_bytes,
@@ -314,8 +338,9 @@ impl FileRing {
         }
         // The current file is filled to its end, so filling continues in the next one.
         let file_index = self.find_reusable_file();
-        let next_filled_len =
-            file_index.and_then(|index| self.files.get(index)).map_or(0, |file| file.filled_len);
+        let next_filled_len = file_index
+            .and_then(|index| self.files.get(index))
+            .map_or(0, |file| file.filled_len);
         let available_bytes = self.file_bytes.saturating_sub(self.position) + next_filled_len;
         Some(FillProgress {
             file_index,
@@ -326,16 +351,22 @@ impl FileRing {
 
     /// The index of a file that holds no needed entry and is not the current one.
     fn find_reusable_file(&self) -> Option<usize> {
-        self.files.iter().enumerate().position(|(index, ring_file)| {
-            Some(index) != self.current_index && !ring_file.is_needed(self.first_needed)
-        })
+        self.files
+            .iter()
+            .enumerate()
+            .position(|(index, ring_file)| {
+                Some(index) != self.current_index && !ring_file.is_needed(self.first_needed)
+            })
     }
 
     /// Creates a journal file with the lowest free number as its name, syncs the directory, and returns its index in the ring.
     fn add_file(&mut self, disk: &dyn Disk) -> Result<usize, LogError> {
         let is_in_use = |path: &Path| self.files.iter().any(|ring_file| *ring_file.path == *path);
         let paths_by_number = (0..).map(|n: u32| self.dir.join(format!("{n:04}{JOURNAL}")));
-        let path = paths_by_number.into_iter().find(|path| !is_in_use(path)).unwrap_or_default();
+        let path = paths_by_number
+            .into_iter()
+            .find(|path| !is_in_use(path))
+            .unwrap_or_default();
 
         // The file may already exist. It is empty then: last time, its directory could not be
         // synced for lack of a file descriptor, and nothing is written to a file before that is
@@ -388,9 +419,14 @@ impl ZeroFillRange {
         let result = write_zeros(&*self.file, self.position, self.len)
             .map_err(|error| LogError::from_write(&self.path, "write", error))
             .and_then(|()| {
-                self.file.sync_data().map_err(|error| LogError::io(&self.path, "sync", error))
+                self.file
+                    .sync_data()
+                    .map_err(|error| LogError::io(&self.path, "sync", error))
             });
-        ZeroFillOutcome { range: self, result }
+        ZeroFillOutcome {
+            range: self,
+            result,
+        }
     }
 }
 
@@ -398,12 +434,19 @@ impl ZeroFillRange {
 fn write_zeros(file: &dyn File, position: u64, len: u64) -> std::io::Result<()> {
     let len = usize::try_from(len).unwrap_or(0);
     let zeros = vec![0; len + PAGE_BYTES];
-    file.write_all_at(&[IoSlice::new(buffer::aligned_slice(&zeros, len))], position)
+    file.write_all_at(
+        &[IoSlice::new(buffer::aligned_slice(&zeros, len))],
+        position,
+    )
 }
 
 /// Lists the journal's files.
 pub(super) fn list_journal_files(disk: &dyn Disk, dir: &Path) -> Result<Vec<PathBuf>, LogError> {
-    let entries = disk.read_dir(dir).map_err(|error| LogError::io(dir, "list", error))?;
-    let journals = entries.into_iter().filter(|entry| entry.name.ends_with(JOURNAL));
+    let entries = disk
+        .read_dir(dir)
+        .map_err(|error| LogError::io(dir, "list", error))?;
+    let journals = entries
+        .into_iter()
+        .filter(|entry| entry.name.ends_with(JOURNAL));
     Ok(journals.map(|entry| dir.join(entry.name)).collect())
 }

@@ -26,7 +26,11 @@ use crate::{AppendInfo, AppendOrigin, Durability, Log, LogConfig, LogDir};
 const DATA: &str = "/data";
 
 fn sizes() -> JournalConfig {
-    JournalConfig { file_bytes: 32 << 10, partition_bytes_max: 2000, unrecorded_bytes_max: 5000 }
+    JournalConfig {
+        file_bytes: 32 << 10,
+        partition_bytes_max: 2000,
+        unrecorded_bytes_max: 5000,
+    }
 }
 
 fn open(sim: &Sim) -> LogDir {
@@ -61,7 +65,8 @@ fn topic(dir: &LogDir, number: u128) -> Arc<Log> {
 }
 
 fn topic_with(dir: &LogDir, number: u128, config: LogConfig) -> Arc<Log> {
-    dir.open_log(&format!("t{number}"), 0, Uuid::from_u128(number), config).unwrap()
+    dir.open_log(&format!("t{number}"), 0, Uuid::from_u128(number), config)
+        .unwrap()
 }
 
 fn append(log: &Log, value: &str) -> Offset {
@@ -71,9 +76,17 @@ fn append(log: &Log, value: &str) -> Offset {
 fn append_info(log: &Log, value: &str) -> AppendInfo {
     let mut batch = BatchBuilder::new(Codec::None);
     batch.push(Timestamp(0), None, Some(value.as_bytes()), &[]);
-    let config = LogConfig { timestamp_before_max_ms: u64::MAX, ..(*log.config()).clone() };
+    let config = LogConfig {
+        timestamp_before_max_ms: u64::MAX,
+        ..(*log.config()).clone()
+    };
     log.set_config(config);
-    log.append_as_leader(&batch.build().unwrap(), LeaderEpoch(0), AppendOrigin::Client).unwrap()
+    log.append_as_leader(
+        &batch.build().unwrap(),
+        LeaderEpoch(0),
+        AppendOrigin::Client,
+    )
+    .unwrap()
 }
 
 fn commit(log: &Log, value: &str) {
@@ -90,7 +103,10 @@ fn commit_each(log: &Log, numbers: Range<usize>) {
 
 /// The offset ranges that are damaged.
 fn damaged(log: &Log) -> Vec<(i64, i64)> {
-    log.damaged_ranges().iter().map(|range| (range.start_offset.0, range.end_offset.0)).collect()
+    log.damaged_ranges()
+        .iter()
+        .map(|range| (range.start_offset.0, range.end_offset.0))
+        .collect()
 }
 
 fn records(log: &Log) -> Vec<String> {
@@ -103,7 +119,9 @@ fn records(log: &Log) -> Vec<String> {
             .collect();
         values
     };
-    records::batches(&bytes).flat_map(|batch| text(batch.unwrap())).collect()
+    records::batches(&bytes)
+        .flat_map(|batch| text(batch.unwrap()))
+        .collect()
 }
 
 /// The segment of the log of [`started`].
@@ -136,6 +154,11 @@ fn journal_damage(disk: &SimDisk, directory: Uuid) -> Vec<(u64, (u64, u64))> {
     chain
         .damage
         .iter()
-        .map(|damage| (damage.position, (damage.first_sequence, damage.last_sequence)))
+        .map(|damage| {
+            (
+                damage.position,
+                (damage.first_sequence, damage.last_sequence),
+            )
+        })
         .collect()
 }

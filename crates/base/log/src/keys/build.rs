@@ -45,8 +45,10 @@ impl Log {
     /// Does one step of maintaining the index from record keys to offsets. Indexes the end of the log and at most one older range, or removes the index if the log should have none. Backs off after a failure. Returns whether another call may find more to do at once.
     pub fn index_keys(&self, throttle: &dyn IoThrottle) -> Result<bool, LogError> {
         let indexed_headers = self.config.load().key_index;
-        let had_files =
-            self.key_index.has_files.fetch_or(indexed_headers.is_some(), Ordering::AcqRel);
+        let had_files = self
+            .key_index
+            .has_files
+            .fetch_or(indexed_headers.is_some(), Ordering::AcqRel);
         if (indexed_headers.is_none() && !had_files) || self.ensure_writable().is_err() {
             return Ok(false);
         }
@@ -59,9 +61,17 @@ impl Log {
             Some(indexed_headers) => self.index_next_gap(indexed_headers, &mut progress, throttle),
             None => {
                 progress.idle_state = None;
-                let IndexRuns { unchecked, checked, obsolete } = &mut *self.key_index.runs.lock();
+                let IndexRuns {
+                    unchecked,
+                    checked,
+                    obsolete,
+                } = &mut *self.key_index.runs.lock();
                 obsolete.append(unchecked);
-                obsolete.extend(std::mem::take(checked).into_iter().map(|run| run.header.offsets));
+                obsolete.extend(
+                    std::mem::take(checked)
+                        .into_iter()
+                        .map(|run| run.header.offsets),
+                );
                 Ok(false)
             }
         };
@@ -71,17 +81,27 @@ impl Log {
             progress.retry_at = now + RETRY_BACKOFF;
         }
 
-        self.key_index.has_files.store(indexed_headers.is_some(), Ordering::Release);
+        self.key_index
+            .has_files
+            .store(indexed_headers.is_some(), Ordering::Release);
         let has_more_work = matches!(outcome, Ok(true));
         *self.key_index.caught_up_with.lock() =
             (indexed_headers.is_some() && !has_more_work).then_some(log_state);
         // An error does not matter if the log was closed or deleted meanwhile.
-        outcome.or_else(|error| if self.is_closed() { Ok(false) } else { Err(error) })
+        outcome.or_else(|error| {
+            if self.is_closed() {
+                Ok(false)
+            } else {
+                Err(error)
+            }
+        })
     }
 
     fn remove_obsolete_runs(&self) -> Result<(), LogError> {
         let obsolete = std::mem::take(&mut self.key_index.runs.lock().obsolete);
-        let mut paths = obsolete.iter().map(|offsets| self.dir.join(names::keys_file(offsets)));
+        let mut paths = obsolete
+            .iter()
+            .map(|offsets| self.dir.join(names::keys_file(offsets)));
         paths.try_for_each(|path| files::remove(&*self.env.disk, &path))
     }
 
@@ -105,7 +125,11 @@ impl Log {
 
         progress.idle_state = None;
         let mut covered: Vec<_> = runs.iter().map(|run| run.header.offsets.clone()).collect();
-        covered.extend(damaged_ranges.iter().map(|damage| damage.start_offset..damage.end_offset));
+        covered.extend(
+            damaged_ranges
+                .iter()
+                .map(|damage| damage.start_offset..damage.end_offset),
+        );
         covered.sort_by_key(|offsets| offsets.start);
 
         // Start with the newest segment, because people mostly look for recent records.
@@ -113,7 +137,10 @@ impl Log {
             let segment_offsets = segment.base_offset..segment.end().next_offset;
             let first_covered_index =
                 covered.partition_point(|offsets| offsets.start < segment_offsets.start);
-            let covered = covered.iter().skip(first_covered_index.saturating_sub(1)).cloned();
+            let covered = covered
+                .iter()
+                .skip(first_covered_index.saturating_sub(1))
+                .cloned();
             for gap in uncovered_ranges(segment_offsets.clone(), covered)
                 .iter()
                 .filter(|gap| gap.end > self.log_start())
@@ -172,7 +199,10 @@ impl Log {
             fingerprint: 0,
             entry_count: 0,
         };
-        let mut draft = DraftRun { header: run_header, entries: Vec::new() };
+        let mut draft = DraftRun {
+            header: run_header,
+            entries: Vec::new(),
+        };
         let mut last_batch_header = [0; HEADER_LEN];
         let mut walk = segment.batches(&*file, start_position, segment_end.size);
         let mut unreported_bytes = 0;
@@ -198,7 +228,11 @@ impl Log {
             unreported_bytes += batch.bytes.len().max(uncompressed_len);
             draft.header.offsets.end = batch.header.next_offset();
             draft.header.last_batch_position = position;
-            last_batch_header = batch.bytes.first_chunk().copied().unwrap_or(last_batch_header);
+            last_batch_header = batch
+                .bytes
+                .first_chunk()
+                .copied()
+                .unwrap_or(last_batch_header);
             if unreported_bytes >= STEP_BYTES
                 && !throttle.continue_after(std::mem::take(&mut unreported_bytes) as u64)
             {
@@ -218,7 +252,10 @@ impl Log {
         draft: &mut DraftRun,
     ) -> usize {
         let header = &batch.header;
-        let DraftRun { header: run_header, entries } = draft;
+        let DraftRun {
+            header: run_header,
+            entries,
+        } = draft;
         let section = batch.uncompressed_records(self.config.load().decompressed_bytes_max);
         let Some(section) = section.ok().filter(|_| !header.attributes.is_control()) else {
             return 0;
@@ -230,10 +267,15 @@ impl Log {
             let timestamp = record.timestamp(header).0;
             run_header.timestamps = timestamp.min(*run_header.timestamps.start())
                 ..=timestamp.max(*run_header.timestamps.end());
-            let is_indexed =
-                |name: &[u8]| indexed_headers.iter().any(|indexed| indexed.as_bytes() == name);
-            let values =
-                record.headers.filter(|(name, _)| is_indexed(name)).filter_map(|(_, value)| value);
+            let is_indexed = |name: &[u8]| {
+                indexed_headers
+                    .iter()
+                    .any(|indexed| indexed.as_bytes() == name)
+            };
+            let values = record
+                .headers
+                .filter(|(name, _)| is_indexed(name))
+                .filter_map(|(_, value)| value);
             let terms = record.key.into_iter().chain(values);
             entries
                 .extend(terms.map(|term| pack_entry(self.hash_search_term(term), relative_offset)));
@@ -248,7 +290,10 @@ impl Log {
         segment: &Arc<Segment>,
         runs: &[IndexRun],
     ) -> Result<(), LogError> {
-        let DraftRun { mut header, mut entries } = draft;
+        let DraftRun {
+            mut header,
+            mut entries,
+        } = draft;
         let headers_newest_first = runs.iter().rev().map(|run| &run.header);
         let draft_start = header.offsets.start;
         for older in headers_newest_first.skip_while(|older| older.offsets.start >= draft_start) {
@@ -296,17 +341,29 @@ impl Log {
             header.write(&*file, &entries)
         };
         let result = write().map_err(|error| LogError::from_write(&path, "write", error));
-        let IndexRuns { checked, obsolete, .. } = &mut *self.key_index.runs.lock();
+        let IndexRuns {
+            checked, obsolete, ..
+        } = &mut *self.key_index.runs.lock();
         if result.is_err() {
             obsolete.push(header.offsets);
             return result;
         }
 
         let is_absorbed = |run: &mut IndexRun| header.offsets.contains(&run.header.offsets.start);
-        obsolete.extend(checked.extract_if(.., is_absorbed).map(|run| run.header.offsets));
+        obsolete.extend(
+            checked
+                .extract_if(.., is_absorbed)
+                .map(|run| run.header.offsets),
+        );
         let insert_index =
             checked.partition_point(|run| run.header.offsets.start < header.offsets.start);
-        checked.insert(insert_index, IndexRun { header, segment: Arc::downgrade(segment) });
+        checked.insert(
+            insert_index,
+            IndexRun {
+                header,
+                segment: Arc::downgrade(segment),
+            },
+        );
         Ok(())
     }
 }

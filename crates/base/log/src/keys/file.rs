@@ -92,7 +92,12 @@ impl RunHeader {
         let mut table = MAGIC.to_vec();
         let offsets = &self.offsets;
         let timestamps = &self.timestamps;
-        let longs = [offsets.start.0, offsets.end.0, *timestamps.start(), *timestamps.end()];
+        let longs = [
+            offsets.start.0,
+            offsets.end.0,
+            *timestamps.start(),
+            *timestamps.end(),
+        ];
         table.extend(longs.into_iter().flat_map(i64::to_be_bytes));
 
         let ints = [self.last_batch_position, self.fingerprint, self.entry_count];
@@ -130,7 +135,10 @@ impl RunTable {
 
         let mut cursor = Cursor(bytes.get(RUN_HEADER_LEN..).unwrap_or_default());
         let read_row = || Some((cursor.u64()?, cursor.u32()?));
-        Ok(RunTable { header, block_rows: std::iter::from_fn(read_row).collect() })
+        Ok(RunTable {
+            header,
+            block_rows: std::iter::from_fn(read_row).collect(),
+        })
     }
 
     /// The indexes of the blocks that may have some of these entries.
@@ -142,12 +150,17 @@ impl RunTable {
 
     /// Reads one block of sorted entries from a key index file, and verifies its checksum.
     pub fn read_block(&self, file: &dyn File, block_index: usize) -> io::Result<Vec<KeyEntry>> {
-        let (_, checksum) =
-            self.block_rows.get(block_index).ok_or_else(|| invalid_data("it lacks a block"))?;
+        let (_, checksum) = self
+            .block_rows
+            .get(block_index)
+            .ok_or_else(|| invalid_data("it lacks a block"))?;
         let first_entry_index = block_index * BLOCK_ENTRIES;
         let count = BLOCK_ENTRIES.min(to_usize(self.header.entry_count) - first_entry_index);
         let mut bytes = vec![[0; ENTRY_LEN]; count];
-        file.read_exact_at(bytes.as_flattened_mut(), self.header.position_of(first_entry_index))?;
+        file.read_exact_at(
+            bytes.as_flattened_mut(),
+            self.header.position_of(first_entry_index),
+        )?;
         if crc::crc32c(bytes.as_flattened()) != *checksum {
             return Err(invalid_data("the checksum of a block is wrong"));
         }

@@ -75,9 +75,10 @@ impl Log {
             None => (Vec::new(), self.segments.load_full()),
         };
         let mut ranges = Vec::new();
-        for gap in
-            uncovered_ranges(offsets.clone(), runs.iter().map(|run| run.header.offsets.clone()))
-        {
+        for gap in uncovered_ranges(
+            offsets.clone(),
+            runs.iter().map(|run| run.header.offsets.clone()),
+        ) {
             // Split the gap at the segment boundaries, so that each range can be skipped by its segment's age.
             let next_segment_index =
                 segments.partition_point(|segment| segment.base_offset <= gap.start);
@@ -86,7 +87,9 @@ impl Log {
                 .skip(next_segment_index)
                 .map(|segment| segment.base_offset..segment.base_offset);
             ranges.extend(
-                uncovered_ranges(gap, segment_boundaries).into_iter().map(|range| (range, None)),
+                uncovered_ranges(gap, segment_boundaries)
+                    .into_iter()
+                    .map(|range| (range, None)),
             );
         }
 
@@ -101,7 +104,15 @@ impl Log {
         ranges.sort_by_key(|(range, _)| range.start);
         let hash = self.hash_search_term(term);
         let ranges = ranges.into_iter();
-        KeyLookup { log: self, segments, hash, timestamps, direction, ranges, cursor: None }
+        KeyLookup {
+            log: self,
+            segments,
+            hash,
+            timestamps,
+            direction,
+            ranges,
+            cursor: None,
+        }
     }
 }
 
@@ -117,7 +128,14 @@ impl KeyLookup<'_> {
         let matching_entries = entry_for(offsets.start)..=entry_for(offsets.end.plus(-1));
         let blocks = table.blocks_with(&matching_entries);
         let hits = Vec::new().into_iter();
-        Ok(RunCursor { file, table, remaining_offsets: offsets, matching_entries, blocks, hits })
+        Ok(RunCursor {
+            file,
+            table,
+            remaining_offsets: offsets,
+            matching_entries,
+            blocks,
+            hits,
+        })
     }
 
     /// Whether all records of the segment with this offset are older than the requested timestamps, so that the search can skip it. False if that is unknown.
@@ -138,7 +156,12 @@ impl RunCursor {
     fn next_hit(&mut self, direction: Direction) -> io::Result<Option<Offset>> {
         loop {
             if let Some(hit) = direction.next_of(&mut self.hits) {
-                let offset = self.table.header.offsets.start.plus(relative_offset_of(hit).into());
+                let offset = self
+                    .table
+                    .header
+                    .offsets
+                    .start
+                    .plus(relative_offset_of(hit).into());
                 match direction {
                     Direction::Forward => self.remaining_offsets.start = offset.next(),
                     Direction::Backward => self.remaining_offsets.end = offset,
@@ -146,7 +169,9 @@ impl RunCursor {
                 return Ok(Some(offset));
             }
 
-            let Some(block_index) = direction.next_of(&mut self.blocks) else { return Ok(None) };
+            let Some(block_index) = direction.next_of(&mut self.blocks) else {
+                return Ok(None);
+            };
             let mut block = self.table.read_block(&*self.file, block_index)?;
             block.retain(|entry| self.matching_entries.contains(entry));
             self.hits = block.into_iter();
@@ -179,7 +204,9 @@ impl Iterator for KeyLookup<'_> {
                 },
             }
         };
-        self.log.key_index.discard_run(&self.log.dir, &header, &error);
+        self.log
+            .key_index
+            .discard_run(&self.log.dir, &header, &error);
         Some(unsearched_offsets)
     }
 }

@@ -59,7 +59,11 @@ impl KeyIndex {
         // A run beyond the log end is invalid: a crash has taken its records, and other records will get their offsets.
         let (unchecked, obsolete) =
             run_ranges_in(entries).partition(|offsets| offsets.end <= log_end);
-        let runs = Mutex::new(IndexRuns { unchecked, obsolete, checked: Vec::new() });
+        let runs = Mutex::new(IndexRuns {
+            unchecked,
+            obsolete,
+            checked: Vec::new(),
+        });
         KeyIndex {
             runs,
             has_files: run_ranges_in(entries).next().is_some().into(),
@@ -71,7 +75,9 @@ impl KeyIndex {
     pub(super) fn discard_run(&self, dir: &Path, header: &RunHeader, error: &io::Error) {
         let mut runs = self.runs.lock();
         // It may have been merged into a larger one meanwhile.
-        let Some(index) = runs.checked.iter().position(|run| run.header == *header) else { return };
+        let Some(index) = runs.checked.iter().position(|run| run.header == *header) else {
+            return;
+        };
         runs.checked.remove(index);
         *self.caught_up_with.lock() = None;
         runs.obsolete.push(header.offsets.clone());
@@ -81,5 +87,7 @@ impl KeyIndex {
 }
 
 pub(super) fn run_ranges_in(entries: &[DirEntry]) -> impl Iterator<Item = Range<Offset>> {
-    entries.iter().filter_map(|entry| names::parse_keys_file(&entry.name))
+    entries
+        .iter()
+        .filter_map(|entry| names::parse_keys_file(&entry.name))
 }

@@ -19,12 +19,20 @@ use crate::{
 const ALL: Range<Offset> = Offset::ZERO..Offset::MAX;
 
 fn config() -> LogConfig {
-    LogConfig { segment_bytes: 3000, key_index: Some(&["id"]), ..LogConfig::default() }
+    LogConfig {
+        segment_bytes: 3000,
+        key_index: Some(&["id"]),
+        ..LogConfig::default()
+    }
 }
 
 /// Appends a batch whose records have the key `kN` and the id `iN+1`.
 fn put(bench: &Bench, numbers: &[u8]) {
-    let mut batch = BatchBuilder::new(if numbers.len() > 5 { Codec::Lz4 } else { Codec::None });
+    let mut batch = BatchBuilder::new(if numbers.len() > 5 {
+        Codec::Lz4
+    } else {
+        Codec::None
+    });
     for number in numbers {
         let key = format!("k{number}");
         let id = format!("i{}", number + 1);
@@ -56,12 +64,18 @@ fn path(bench: &Bench, run: &Range<Offset>) -> PathBuf {
 
 fn candidates(bench: &Bench, term: &str, direction: Direction) -> Vec<Range<Offset>> {
     let all = bench.log.log_start()..bench.log.log_end();
-    bench.log.look_up_key(term.as_bytes(), &all, i64::MIN..=i64::MAX, direction).collect()
+    bench
+        .log
+        .look_up_key(term.as_bytes(), &all, i64::MIN..=i64::MAX, direction)
+        .collect()
 }
 
 /// The offsets that a search has to read.
 fn cost(bench: &Bench, term: &str) -> i64 {
-    candidates(bench, term, Direction::Forward).iter().map(|it| it.end - it.start).sum()
+    candidates(bench, term, Direction::Forward)
+        .iter()
+        .map(|it| it.end - it.start)
+        .sum()
 }
 
 /// Checks that the candidates are in order and have every record of every term.
@@ -85,8 +99,14 @@ fn check(bench: &Bench) {
         backward.reverse();
         for found in [backward, candidates(bench, &term, Direction::Forward)] {
             let found: Vec<_> = found.into_iter().filter(|it| !it.is_empty()).collect();
-            assert!(found.is_sorted_by(|a, b| a.end <= b.start), "{term}: {found:?}");
-            for offset in offsets.iter().filter(|offset| **offset >= bench.log.log_start()) {
+            assert!(
+                found.is_sorted_by(|a, b| a.end <= b.start),
+                "{term}: {found:?}"
+            );
+            for offset in offsets
+                .iter()
+                .filter(|offset| **offset >= bench.log.log_start())
+            {
                 assert!(
                     found.iter().any(|it| it.contains(offset)),
                     "{term} at {offset}: {found:?}"
@@ -119,22 +139,39 @@ fn a_lookup_reads_one_record_and_the_tail() {
 
     let later = bench.now().0 + 1..=i64::MAX;
     let all = Offset::ZERO..bench.log.log_end();
-    assert_eq!(bench.log.look_up_key(b"k7", &all, later, Direction::Forward).count(), 0);
+    assert_eq!(
+        bench
+            .log
+            .look_up_key(b"k7", &all, later, Direction::Forward)
+            .count(),
+        0
+    );
 
     let before = bench.sim.disk.change_count();
     index(&bench);
-    assert_eq!(bench.sim.disk.change_count(), before, "nothing is written twice");
+    assert_eq!(
+        bench.sim.disk.change_count(),
+        before,
+        "nothing is written twice"
+    );
 }
 
 #[test]
 fn small_runs_are_merged() {
-    let bench = Bench::new(LogConfig { segment_bytes: 1 << 20, ..config() });
+    let bench = Bench::new(LogConfig {
+        segment_bytes: 1 << 20,
+        ..config()
+    });
     for number in 0..120 {
         put(&bench, &[number]);
         index(&bench);
     }
     check(&bench);
-    assert!(runs(&bench).len() <= 8, "30 were written: {:?}", runs(&bench));
+    assert!(
+        runs(&bench).len() <= 8,
+        "30 were written: {:?}",
+        runs(&bench)
+    );
 }
 
 #[test]
@@ -150,12 +187,18 @@ fn no_flipped_bit_hides_a_record_and_the_run_is_built_again() {
     for position in 0..intact.len() as u64 {
         assert!(bench.sim.disk.flip_bit(&file, position, 3));
         let mut dumped = dump::open(disk, &file).unwrap();
-        assert!(matches!(dumped.next(), Some(dump::DumpEntry::Damage { .. })), "{position}");
+        assert!(
+            matches!(dumped.next(), Some(dump::DumpEntry::Damage { .. })),
+            "{position}"
+        );
 
         for number in 0..before[0].end.0 {
             for term in [format!("k{number}"), format!("i{}", number + 1)] {
                 let found = candidates(&bench, &term, Direction::Backward);
-                assert!(found.iter().any(|it| it.contains(&Offset(number))), "{position}");
+                assert!(
+                    found.iter().any(|it| it.contains(&Offset(number))),
+                    "{position}"
+                );
             }
         }
 
@@ -184,7 +227,10 @@ fn a_run_does_not_count_for_other_records_at_its_offsets() {
 fn repaired_records_are_indexed() {
     let bench = filled();
     let intact = bench.bytes();
-    let segment = bench.log.dir().join(names::segment_file(Offset::ZERO, names::LOG));
+    let segment = bench
+        .log
+        .dir()
+        .join(names::segment_file(Offset::ZERO, names::LOG));
     assert!(bench.sim.disk.flip_bit(&segment, 1000, 0));
 
     bench.log.scrub(&Unthrottled).unwrap();
@@ -194,14 +240,20 @@ fn repaired_records_are_indexed() {
     let tail = cost(&bench, "absent") - 1;
     let bytes = &intact[damage.position as usize..damage.end_position as usize];
     assert_eq!(
-        bench.log.repair(&mut RangeRepair::new(damage), bytes).unwrap(),
+        bench
+            .log
+            .repair(&mut RangeRepair::new(damage), bytes)
+            .unwrap(),
         RepairOutcome::Complete
     );
 
     check(&bench);
     index(&bench);
     assert!(tail < 4, "the records after the damage were indexed");
-    assert_eq!((cost(&bench, "absent"), cost(&bench, &format!("k{number}"))), (tail, tail + 1));
+    assert_eq!(
+        (cost(&bench, "absent"), cost(&bench, &format!("k{number}"))),
+        (tail, tail + 1)
+    );
 }
 
 #[test]
@@ -217,7 +269,10 @@ fn a_log_at_rest_is_opened_only_to_build_or_remove_its_index() {
     index(&bench);
     assert_eq!(due(&bench), [false, true]);
 
-    bench.log = bench.dir.open_log("t", 0, TOPIC, LogConfig::default()).unwrap();
+    bench.log = bench
+        .dir
+        .open_log("t", 0, TOPIC, LogConfig::default())
+        .unwrap();
     index(&bench);
     assert_eq!(runs(&bench), []);
 }
@@ -285,14 +340,22 @@ fn apply(bench: Bench, event: Event) -> Bench {
         }
         Event::Compact => {
             log.sync().unwrap();
-            let config = CompactionConfig { map_bytes_max: 1 << 16, load_factor: 0.9 };
+            let config = CompactionConfig {
+                map_bytes_max: 1 << 16,
+                load_factor: 0.9,
+            };
             log.compact(end, &config, &Unthrottled).unwrap();
         }
         Event::Restart => log.truncate_fully_and_start_at(start).unwrap(),
         Event::Crash(loss) => return reopen(bench, loss),
         Event::Switch => {
-            let key_index = config().key_index.filter(|_| log.config().key_index.is_none());
-            log.set_config(LogConfig { key_index, ..(*log.config()).clone() });
+            let key_index = config()
+                .key_index
+                .filter(|_| log.config().key_index.is_none());
+            log.set_config(LogConfig {
+                key_index,
+                ..(*log.config()).clone()
+            });
         }
         Event::Flip(run, position) => {
             if let Some(run) = runs(&bench).get(run) {

@@ -83,7 +83,12 @@ impl Log {
         throttle: &dyn IoThrottle,
     ) -> Result<ScrubReport, ScrubError> {
         let mut report = ScrubReport::default();
-        for segment in self.segments.load_full().iter().filter(|segment| is_selected(segment)) {
+        for segment in self
+            .segments
+            .load_full()
+            .iter()
+            .filter(|segment| is_selected(segment))
+        {
             self.scrub_one(segment, throttle, &mut report)?;
         }
         Ok(report)
@@ -169,8 +174,9 @@ impl Log {
 
         match find_damaged_parts(&to_check, continue_after) {
             Ok(mut damaged_parts) => {
-                if let Some(last_part) =
-                    damaged_parts.last_mut().filter(|last_part| last_part.end_position == size)
+                if let Some(last_part) = damaged_parts
+                    .last_mut()
+                    .filter(|last_part| last_part.end_position == size)
                 {
                     // Include the missing end of the file.
                     last_part.end_position = segment_end.size;
@@ -204,12 +210,17 @@ impl Log {
         let mut new_ranges = Vec::new();
 
         // Ignore records that are not durable: recovery would truncate them.
-        for damaged_part in
-            damaged_parts.into_iter().filter(|damaged_part| damaged_part.end_offset <= durable_end)
+        for damaged_part in damaged_parts
+            .into_iter()
+            .filter(|damaged_part| damaged_part.end_offset <= durable_end)
         {
             new_ranges.extend(
                 quarantine
-                    .add(&DamagedRange::from_part(damaged_part, segment.base_offset, now_ms))
+                    .add(&DamagedRange::from_part(
+                        damaged_part,
+                        segment.base_offset,
+                        now_ms,
+                    ))
                     .cloned(),
             );
         }
@@ -244,7 +255,9 @@ impl Log {
         &self,
         should_retain: impl Fn(&DamagedRange) -> bool,
     ) -> Result<(), LogError> {
-        let Some(current) = self.quarantine.load_full() else { return Ok(()) };
+        let Some(current) = self.quarantine.load_full() else {
+            return Ok(());
+        };
         let mut quarantine = (*current).clone();
         let has_changed = quarantine.retain(should_retain);
         if has_changed {
@@ -258,16 +271,18 @@ impl Log {
     /// The offset, at most `end`, up to which the log can be read from `from` without running into a quarantined (damaged) range. Fails if `from` is inside one.
     pub(crate) fn undamaged_end(&self, from: Offset, end: Offset) -> Result<Offset, ReadError> {
         let quarantine = self.quarantine.load();
-        let Some(ranges) = &*quarantine else { return Ok(end) };
+        let Some(ranges) = &*quarantine else {
+            return Ok(end);
+        };
         match ranges.range_at(from) {
             Some(damage) => Err(ReadError::Quarantined {
                 from,
                 path: self.dir.clone(),
                 damage: Box::new(damage.clone()),
             }),
-            None => {
-                Ok(ranges.next_range_start(from).map_or(end, |damage_start| end.min(damage_start)))
-            }
+            None => Ok(ranges
+                .next_range_start(from)
+                .map_or(end, |damage_start| end.min(damage_start))),
         }
     }
 
@@ -281,7 +296,10 @@ impl Log {
         {
             let segments = self.segments.load();
             if let Some(segment) = segments.iter().find(|segment| segment.path() == *path) {
-                suspect_segments.0.lock().insert((self.dir.clone(), segment.base_offset));
+                suspect_segments
+                    .0
+                    .lock()
+                    .insert((self.dir.clone(), segment.base_offset));
             }
         }
         result

@@ -47,7 +47,13 @@ pub(crate) struct PreparedSync {
 impl PreparedSync {
     /// Whether there is nothing to sync.
     pub fn is_empty(&self) -> bool {
-        let SyncBatch { files, has_closed_files, has_new_names, is_new_dir, .. } = &self.batch;
+        let SyncBatch {
+            files,
+            has_closed_files,
+            has_new_names,
+            is_new_dir,
+            ..
+        } = &self.batch;
         files.is_empty() && !has_closed_files && !has_new_names && !is_new_dir
     }
 
@@ -85,14 +91,21 @@ impl Log {
     /// Syncs the log if it has unsynced data, and returns the durable end. The caller holds `sync_lock`.
     fn sync_if_needed(&self) -> Result<Offset, LogError> {
         // An empty log needs no sync. Its file names are synced with its first record.
-        if self.is_unsynced() { self.sync_locked() } else { Ok(self.durable_end()) }
+        if self.is_unsynced() {
+            self.sync_locked()
+        } else {
+            Ok(self.durable_end())
+        }
     }
 
     /// Syncs the segments for appends that bypassed the write-ahead journal, and returns the durable end. Reports the sync's duration for throttling and latency statistics. Now and then, records the synced end in the journal, because recovery has to check everything after it.
     pub(crate) fn sync_unjournaled(&self) -> Result<Offset, LogError> {
         let bytes = self.writer.lock().unsynced.unjournaled.bytes;
         // Nobody waits for the large syncs of a relaxed topic.
-        let journal_if_awaited = self.journal.as_ref().filter(|_| self.requires_sync_before_ack());
+        let journal_if_awaited = self
+            .journal
+            .as_ref()
+            .filter(|_| self.requires_sync_before_ack());
         let latency =
             journal_if_awaited.map(|journal_handle| &journal_handle.journal.latency.syncs);
         let (durable_end, WorkTiming { duration, ended_at }) =
@@ -108,7 +121,10 @@ impl Log {
 
         let durable_end = durable_end?;
         if let Some(journal_handle) = &self.journal {
-            journal_handle.journal.budget.record_sync(bytes, duration, ended_at);
+            journal_handle
+                .journal
+                .budget
+                .record_sync(bytes, duration, ended_at);
             let mut writer = self.writer.lock();
             let unjournaled = &mut writer.unsynced.unjournaled;
             if journal_handle.should_record_offsets(unjournaled.unrecorded_bytes) {
@@ -122,10 +138,16 @@ impl Log {
 
     /// Copies the appends that bypassed the write-ahead journal, and wait for a sync of the segment, into the journal if they are small enough. Later appends may then use the journal again. Under a steady load some appends always wait, so one burst would otherwise keep the log out of the journal permanently.
     fn try_resume_journaling(&self) {
-        let Some(journal_handle) = &self.journal else { return };
+        let Some(journal_handle) = &self.journal else {
+            return;
+        };
         let mut writer = self.writer.lock();
-        let UnjournaledAppends { bytes, end_offset, is_under_steady_load: is_steady, .. } =
-            writer.unsynced.unjournaled;
+        let UnjournaledAppends {
+            bytes,
+            end_offset,
+            is_under_steady_load: is_steady,
+            ..
+        } = writer.unsynced.unjournaled;
         let may_resume =
             is_steady && self.requires_sync_before_ack() && self.config.load().uses_journal;
         if !may_resume
@@ -136,8 +158,12 @@ impl Log {
             return;
         }
 
-        let Ok(len) = u32::try_from(bytes) else { return };
-        let Some(position) = writer.active_segment.end().size.checked_sub(len) else { return };
+        let Ok(len) = u32::try_from(bytes) else {
+            return;
+        };
+        let Some(position) = writer.active_segment.end().size.checked_sub(len) else {
+            return;
+        };
         let mut batches = vec![0; to_usize(len)];
         let read_result = writer.file.read_in_memory_at(&mut batches, position.into());
         let follows_durable = BatchHeader::parse(&batches)
@@ -164,13 +190,16 @@ impl Log {
 
     /// Adds the log's durable end and recovery point to the journal's next *proof entry*, which shows that earlier entries were durable. Does nothing for a closed log, which is either fully synced or deleted.
     pub(crate) fn queue_offsets_for_proof(&self) {
-        let Some(journal_handle) = &self.journal else { return };
+        let Some(journal_handle) = &self.journal else {
+            return;
+        };
         // A truncation lowers the log's ends under this lock, and records that in the journal.
         let _writer = self.writer.lock();
         if !self.is_closed() {
             let committed_end = journal_handle.partition.committed_end();
-            let previous_durable_end =
-                self.durable_end.fetch_max(committed_end.0, Ordering::AcqRel);
+            let previous_durable_end = self
+                .durable_end
+                .fetch_max(committed_end.0, Ordering::AcqRel);
             let durable_end = committed_end.max(Offset(previous_durable_end));
             journal_handle.queue_offsets_for_proof(self.synced_end().min(durable_end), durable_end);
         }
@@ -188,7 +217,11 @@ impl Log {
             }
         }
         let needs_segment_sync = self.advance_durable_end();
-        if needs_segment_sync { self.sync_unjournaled() } else { Ok(self.durable_end()) }
+        if needs_segment_sync {
+            self.sync_unjournaled()
+        } else {
+            Ok(self.durable_end())
+        }
     }
 
     /// Raises the durable end to what the write-ahead journal has committed. Returns whether there are records that are not in the journal and still need a sync of their segment.
@@ -200,7 +233,8 @@ impl Log {
         };
         // The journal may be behind if the log was closed during a restart at a lower offset.
         let committed_end = journal_handle.partition.committed_end().min(self.log_end());
-        self.durable_end.fetch_max(committed_end.0, Ordering::AcqRel);
+        self.durable_end
+            .fetch_max(committed_end.0, Ordering::AcqRel);
         writer.unsynced.unjournaled.end_offset > self.durable_end()
     }
 
@@ -235,8 +269,12 @@ impl Log {
         &self,
         old_snapshot: Option<Offset>,
     ) -> Result<(), LogError> {
-        let is_segment_base =
-            |offset| self.segments.load().iter().any(|segment| segment.base_offset == offset);
+        let is_segment_base = |offset| {
+            self.segments
+                .load()
+                .iter()
+                .any(|segment| segment.base_offset == offset)
+        };
         if let Some(offset) = old_snapshot.filter(|offset| !is_segment_base(*offset)) {
             let path = self.dir.join(names::segment_file(offset, names::SNAPSHOT));
             files::remove(&*self.env.disk, &path)?;
@@ -265,7 +303,9 @@ impl Log {
         if batch.has_closed_files {
             // Pass the log directory: `Disk::watch_write_errors` was called for it, so this reports every
             // failed write.
-            return disk.sync_all(self.dir.parent().unwrap_or(&self.dir)).map_err(to_error);
+            return disk
+                .sync_all(self.dir.parent().unwrap_or(&self.dir))
+                .map_err(to_error);
         }
 
         for file in &batch.files {
@@ -284,7 +324,10 @@ impl Log {
 
     /// Leaves to the next sync what this one could not do because there was no file descriptor to open a directory. Files that were open are either synced or covered by `has_closed_files`. The caller holds `sync_lock`.
     pub(crate) fn defer_sync(&self, prepared: PreparedSync) {
-        let batch = SyncBatch { files: Vec::new(), ..prepared.batch };
+        let batch = SyncBatch {
+            files: Vec::new(),
+            ..prepared.batch
+        };
         self.writer.lock().unsynced.put_back(batch);
     }
 
@@ -293,14 +336,21 @@ impl Log {
         let (mut batch, active_base_offset, end_offset) = {
             let mut writer = self.writer.lock();
             self.ensure_not_fenced()?;
-            let LogWriter { active_segment, file, unsynced, .. } = &mut *writer;
+            let LogWriter {
+                active_segment,
+                file,
+                unsynced,
+                ..
+            } = &mut *writer;
             if method == SyncMethod::FileSystem {
                 unsynced.has_closed_files |= std::mem::take(&mut unsynced.is_metadata_dirty);
             } else if unsynced.is_metadata_dirty {
                 let path = self.dir.join(names::PARTITION_METADATA);
                 let file = self.env.disk.open(&path, OpenMode::Write);
                 let file = file.map_err(|error| LogError::io(&path, "open", error));
-                unsynced.small_files.push(self.fence_dir_unless_transient(file)?);
+                unsynced
+                    .small_files
+                    .push(self.fence_dir_unless_transient(file)?);
                 unsynced.is_metadata_dirty = false;
             }
 
@@ -310,7 +360,11 @@ impl Log {
                 self.journal.as_ref().is_some_and(|journal_handle| {
                     journal_handle.exceeds_commit_limit(unjournaled_bytes)
                 });
-            (unsynced.take_for_sync(file), active_segment.base_offset, self.log_end())
+            (
+                unsynced.take_for_sync(file),
+                active_segment.base_offset,
+                self.log_end(),
+            )
         };
 
         let mut index_checksum = None;
@@ -330,13 +384,20 @@ impl Log {
             }
             batch.pending_files.remove(0);
         }
-        Ok(PreparedSync { batch, index_checksum, end_offset })
+        Ok(PreparedSync {
+            batch,
+            index_checksum,
+            end_offset,
+        })
     }
 
     /// The second half of a sync. Records that everything in `prepared` is durable, and returns the new durable end.
     pub(crate) fn complete_sync(&self, prepared: &PreparedSync) -> Offset {
         let end_offset = prepared.end_offset;
-        assert!(end_offset <= self.log_end(), "the log end went backwards during a sync");
+        assert!(
+            end_offset <= self.log_end(),
+            "the log end went backwards during a sync"
+        );
         if prepared.index_checksum.is_some() {
             self.set_index_checksum(prepared.index_checksum);
         }
@@ -485,7 +546,11 @@ impl Log {
     /// Whether the part of the active segment without index files is so short that the next open
     /// can scan it quickly. Writing and reading the files would then take longer.
     fn is_cheap_to_scan(&self, writer: &LogWriter) -> bool {
-        let unindexed = writer.active_segment.end().size.saturating_sub(writer.indexed_position);
+        let unindexed = writer
+            .active_segment
+            .end()
+            .size
+            .saturating_sub(writer.indexed_position);
         // A scan cannot recover everything from a damaged segment.
         unindexed < self.config.load().close_index_bytes && self.quarantine.load().is_none()
     }
@@ -498,8 +563,9 @@ impl Log {
         let segments = self.segments.load();
         let first_segment = segments.first()?;
         let last_segment = segments.last()?;
-        let retention_timestamp =
-            self.retention_timestamp(first_segment, &self.config.load(), &self.segment_cache).ok();
+        let retention_timestamp = self
+            .retention_timestamp(first_segment, &self.config.load(), &self.segment_cache)
+            .ok();
         is_cleanly_closed.then(|| CleanClose {
             last_base_offset: last_segment.base_offset,
             last_segment_size: last_segment.end().size,

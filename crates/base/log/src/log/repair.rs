@@ -40,7 +40,11 @@ impl RangeRepair {
     /// Begins the repair of `damage`. Nothing is written yet.
     #[must_use]
     pub fn new(damage: DamagedRange) -> RangeRepair {
-        RangeRepair { position: damage.position, next_offset: damage.start_offset, damage }
+        RangeRepair {
+            position: damage.position,
+            next_offset: damage.start_offset,
+            damage,
+        }
     }
 
     /// The offsets that are still missing.
@@ -95,8 +99,9 @@ impl Log {
                 && next_offset < damage.end_offset
                 && !has_gap
         };
-        let segment =
-            segments.iter().find(|segment| segment.base_offset == damage.segment_base_offset);
+        let segment = segments
+            .iter()
+            .find(|segment| segment.base_offset == damage.segment_base_offset);
 
         let Some(segment) = segment
             .filter(|segment| fits && !bytes.is_empty() && self.env.disk.exists(&segment.path()))
@@ -150,8 +155,9 @@ impl Log {
     /// Whether a part of the range was already damaged when the log last rebuilt its producer and transaction state.
     fn was_skipped_by_replay(&self, damage: &DamagedRange) -> bool {
         let quarantine_at_replay = self.quarantine_at_replay.load();
-        let mut skipped_ranges =
-            quarantine_at_replay.iter().flat_map(|quarantine| quarantine.ranges());
+        let mut skipped_ranges = quarantine_at_replay
+            .iter()
+            .flat_map(|quarantine| quarantine.ranges());
         skipped_ranges.any(|range| {
             range.start_offset < damage.end_offset && damage.start_offset < range.end_offset
         })

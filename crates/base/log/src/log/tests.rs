@@ -36,7 +36,9 @@ fn batch(values: &[&str]) -> Vec<u8> {
 }
 
 fn values(log: &Log, from: Offset) -> io::Result<Vec<String>> {
-    let slice = log.read(from, log.log_end(), usize::MAX).map_err(io::Error::other)?;
+    let slice = log
+        .read(from, log.log_end(), usize::MAX)
+        .map_err(io::Error::other)?;
     let bytes = slice.load()?;
     let mut values = Vec::new();
     for batch in batches(&bytes) {
@@ -66,7 +68,8 @@ fn records_are_readable_and_survive_restarts() {
             (Offset(round * 3), Offset(round * 3 + 1))
         );
 
-        log.append_as_leader(&batch(&["c"]), LeaderEpoch(0), AppendOrigin::Client).unwrap();
+        log.append_as_leader(&batch(&["c"]), LeaderEpoch(0), AppendOrigin::Client)
+            .unwrap();
         assert_eq!(log.sync().unwrap(), Offset(round * 3 + 3));
         let expected: Vec<&str> = (0..=round).flat_map(|_| ["a", "b", "c"]).collect();
         assert_eq!(values(&log, Offset(0)).unwrap(), expected);
@@ -93,8 +96,10 @@ mod faults {
     #[test]
     fn nothing_is_written_after_a_failed_write_or_sync() {
         type Fault = (&'static str, fn(&Sim));
-        let faults: [Fault; 2] =
-            [("write", |sim| sim.disk.fail_write(1)), ("sync", |sim| sim.disk.fail_sync(1))];
+        let faults: [Fault; 2] = [
+            ("write", |sim| sim.disk.fail_write(1)),
+            ("sync", |sim| sim.disk.fail_sync(1)),
+        ];
         for (name, fault) in faults {
             let bench = Bench::new(LogConfig::default());
             bench.append(&["a"]);
@@ -109,8 +114,15 @@ mod faults {
                 matches!(again, Err(AppendError::Storage(LogError::Fenced { .. }))),
                 "{name}: {again:?}"
             );
-            assert!(matches!(bench.log.sync(), Err(LogError::Fenced { .. })), "{name}");
-            assert_eq!(bench.log.durable_end(), Offset(1), "{name}: nothing new was acknowledged");
+            assert!(
+                matches!(bench.log.sync(), Err(LogError::Fenced { .. })),
+                "{name}"
+            );
+            assert_eq!(
+                bench.log.durable_end(),
+                Offset(1),
+                "{name}: nothing new was acknowledged"
+            );
             assert_eq!(bench.values()[0], "a", "{name}: reads continue");
             assert!(bench.dir.close().is_err(), "{name}: it was closed cleanly");
 
@@ -131,12 +143,18 @@ mod faults {
         bench.log.sync().unwrap();
         assert!(bench.sim.disk.flip_bit(Path::new(SEGMENT), 16, 3));
         let error = bench.log.read(Offset(0), Offset(2), 10).unwrap_err();
-        assert!(matches!(error, ReadError::Storage(LogError::Damaged { .. })), "{error}");
+        assert!(
+            matches!(error, ReadError::Storage(LogError::Damaged { .. })),
+            "{error}"
+        );
     }
 
     #[test]
     fn short_reads_change_nothing() {
-        let bench = Bench::new(LogConfig { segment_bytes: 300, ..LogConfig::default() });
+        let bench = Bench::new(LogConfig {
+            segment_bytes: 300,
+            ..LogConfig::default()
+        });
         for value in ["a", "b", "c", "d", "e", "f", "g"] {
             bench.append(&[value]);
         }
@@ -151,14 +169,20 @@ mod faults {
         drop(bench);
         sim.disk.crash(CrashLoss::Nothing);
         sim.disk.shorten_reads(3);
-        assert_eq!(Bench::on(sim, LogConfig::default()).values().concat(), "abcdefgh");
+        assert_eq!(
+            Bench::on(sim, LogConfig::default()).values().concat(),
+            "abcdefgh"
+        );
     }
 
     /// Recovery finds durable records through the index of the last checkpoint and does not scan
     /// them.
     #[test]
     fn recovery_does_not_scan_records_that_a_checkpoint_has_indexed() {
-        let config = LogConfig { retention_ms: None, ..LogConfig::default() };
+        let config = LogConfig {
+            retention_ms: None,
+            ..LogConfig::default()
+        };
         let bench = Bench::new(config.clone());
         let value = "x".repeat(500_000);
         bench.append_times(40, &value);
@@ -183,7 +207,10 @@ mod faults {
     fn a_log_of_another_topic_is_not_opened() {
         let bench = Bench::new(LogConfig::default());
         let other = Uuid::from_u128(1);
-        let error = bench.dir.open_log("t", 0, other, LogConfig::default()).unwrap_err();
+        let error = bench
+            .dir
+            .open_log("t", 0, other, LogConfig::default())
+            .unwrap_err();
         assert!(matches!(error, LogError::TopicIdMismatch { .. }), "{error}");
 
         bench.append(&["kept"]);
@@ -193,15 +220,26 @@ mod faults {
         assert_eq!(log.log_end(), Offset(0));
 
         let entries = bench.sim.env().disk.read_dir(Path::new("/data")).unwrap();
-        let aside = entries.iter().find(|entry| entry.name.ends_with("-stray")).unwrap();
-        let segment = Path::new("/data").join(&aside.name).join("00000000000000000000.log");
-        assert!(sim_len(&bench.sim, &segment) > 0, "the records that were moved aside are gone");
+        let aside = entries
+            .iter()
+            .find(|entry| entry.name.ends_with("-stray"))
+            .unwrap();
+        let segment = Path::new("/data")
+            .join(&aside.name)
+            .join("00000000000000000000.log");
+        assert!(
+            sim_len(&bench.sim, &segment) > 0,
+            "the records that were moved aside are gone"
+        );
     }
 }
 
 fn sim_len(sim: &env::sim::Sim, path: &Path) -> u64 {
     let disk: &dyn env::Disk = &*sim.disk;
-    disk.open(path, env::disk::OpenMode::Read).unwrap().len().unwrap()
+    disk.open(path, env::disk::OpenMode::Read)
+        .unwrap()
+        .len()
+        .unwrap()
 }
 
 mod rolling {
@@ -212,11 +250,17 @@ mod rolling {
 
     #[test]
     fn segments_roll_by_size_age_and_index_size() {
-        let bench = Bench::new(LogConfig { segment_bytes: 300, ..LogConfig::default() });
+        let bench = Bench::new(LogConfig {
+            segment_bytes: 300,
+            ..LogConfig::default()
+        });
         bench.append_times(8, "0123456789");
         assert_eq!(bench.log.segment_count(), 3);
 
-        let bench = Bench::new(LogConfig { segment_ms: 1_000, ..LogConfig::default() });
+        let bench = Bench::new(LogConfig {
+            segment_ms: 1_000,
+            ..LogConfig::default()
+        });
         bench.append(&["a"]);
         bench.sim.clock.advance(Duration::from_millis(1_000));
         bench.append(&["b"]);
@@ -231,11 +275,17 @@ mod rolling {
         );
         assert_eq!(bench.log.segment_count(), 3);
 
-        let config =
-            LogConfig { segment_index_bytes: 16, index_interval_bytes: 0, ..LogConfig::default() };
+        let config = LogConfig {
+            segment_index_bytes: 16,
+            index_interval_bytes: 0,
+            ..LogConfig::default()
+        };
         let bench = Bench::new(config);
         bench.append_times(6, "a");
-        assert!(bench.log.segment_count() > 1, "two entries fill an index of 16 bytes");
+        assert!(
+            bench.log.segment_count() > 1,
+            "two entries fill an index of 16 bytes"
+        );
     }
 
     #[test]
@@ -249,7 +299,11 @@ mod rolling {
         };
         let bench = Bench::new(config);
         bench.append_times(20, "0123456789");
-        assert_eq!(bench.log.apply_retention().unwrap().segments_deleted, 0, "nothing is durable");
+        assert_eq!(
+            bench.log.apply_retention().unwrap().segments_deleted,
+            0,
+            "nothing is durable"
+        );
         bench.log.sync().unwrap();
         let report = bench.log.apply_retention().unwrap();
         assert!(report.segments_deleted > 0, "{report:?}");
@@ -266,9 +320,17 @@ mod rolling {
 
         bench.sim.clock.advance(Duration::from_millis(10_001));
         let report = bench.log.apply_retention().unwrap();
-        assert_eq!(report.log_start, Offset(20), "all records are too old: {report:?}");
+        assert_eq!(
+            report.log_start,
+            Offset(20),
+            "all records are too old: {report:?}"
+        );
         assert_eq!(bench.log.size_bytes(), 0);
-        assert_eq!(bench.append(&["next"]).first_offset, Offset(20), "offsets continue");
+        assert_eq!(
+            bench.append(&["next"]).first_offset,
+            Offset(20),
+            "offsets continue"
+        );
     }
 
     #[test]
@@ -291,22 +353,40 @@ mod rolling {
 
     #[test]
     fn timestamps_are_looked_up_across_segments() {
-        let bench = Bench::new(LogConfig { segment_bytes: 200, ..LogConfig::default() });
+        let bench = Bench::new(LogConfig {
+            segment_bytes: 200,
+            ..LogConfig::default()
+        });
         let start = bench.now();
         for _ in 0..20 {
             bench.append(&["a"]);
             bench.sim.clock.advance(Duration::from_millis(10));
         }
 
-        for (after, offset) in
-            [(0, Some(0)), (1, Some(1)), (95, Some(10)), (190, Some(19)), (191, None)]
-        {
-            let found = bench.log.offset_for_time(start.plus_ms(after), Offset(20)).unwrap();
-            assert_eq!(found.map(|found| found.offset.0), offset, "{after} ms after the start");
+        for (after, offset) in [
+            (0, Some(0)),
+            (1, Some(1)),
+            (95, Some(10)),
+            (190, Some(19)),
+            (191, None),
+        ] {
+            let found = bench
+                .log
+                .offset_for_time(start.plus_ms(after), Offset(20))
+                .unwrap();
+            assert_eq!(
+                found.map(|found| found.offset.0),
+                offset,
+                "{after} ms after the start"
+            );
         }
 
         let latest = bench.log.max_timestamp(Offset(15)).unwrap().unwrap();
-        assert_eq!(latest.offset, Offset(14), "records above the limit do not count");
+        assert_eq!(
+            latest.offset,
+            Offset(14),
+            "records above the limit do not count"
+        );
         assert_eq!(latest.leader_epoch, Some(LeaderEpoch(0)));
     }
 }
@@ -338,7 +418,11 @@ mod at_once {
         const WRITERS: i64 = 3;
         let temp = TempDir::new();
         let dir = Arc::new(LogDir::open(&temp.0, &temp.1, 1).unwrap());
-        let config = LogConfig { segment_bytes: 8_000, retention_ms: None, ..LogConfig::default() };
+        let config = LogConfig {
+            segment_bytes: 8_000,
+            retention_ms: None,
+            ..LogConfig::default()
+        };
         let log = dir.open_log("t", 0, Uuid::from_u128(7), config).unwrap();
         let syncer = Syncer::start(dir.clone(), AtOnce).unwrap();
         let listener = Arc::new(Listener::default());
@@ -351,7 +435,8 @@ mod at_once {
                 scope.spawn(move || {
                     for n in 0..EACH {
                         let bytes = batch(&[&format!("{writer}-{n}")]);
-                        log.append_as_leader(&bytes, LeaderEpoch(0), AppendOrigin::Client).unwrap();
+                        log.append_as_leader(&bytes, LeaderEpoch(0), AppendOrigin::Client)
+                            .unwrap();
                         syncer.request_sync(log);
                     }
                 });
@@ -386,8 +471,10 @@ mod at_once {
         let values = values(&log, Offset(0)).unwrap();
         for writer in 0..WRITERS {
             let prefix = format!("{writer}-");
-            let own: Vec<_> =
-                values.iter().filter_map(|value| value.strip_prefix(&prefix)).collect();
+            let own: Vec<_> = values
+                .iter()
+                .filter_map(|value| value.strip_prefix(&prefix))
+                .collect();
             let expected: Vec<String> = (0..EACH).map(|n| n.to_string()).collect();
             assert_eq!(own, expected, "writer {writer} is out of order");
         }
@@ -440,10 +527,19 @@ fn a_durable_snapshot_survives_the_next_close() {
         let open = || {
             let config = LogConfig::default();
             let id = Uuid::from_u128(1);
-            Log::open(&sim.env(), Path::new("/t-0"), id, config, true, Offset::ZERO).unwrap()
+            Log::open(
+                &sim.env(),
+                Path::new("/t-0"),
+                id,
+                config,
+                true,
+                Offset::ZERO,
+            )
+            .unwrap()
         };
         let log = open();
-        log.append_as_leader(&batch(&["a"]), LeaderEpoch(0), AppendOrigin::Client).unwrap();
+        log.append_as_leader(&batch(&["a"]), LeaderEpoch(0), AppendOrigin::Client)
+            .unwrap();
         log.close().unwrap();
 
         let log = open();
@@ -459,7 +555,10 @@ fn a_durable_snapshot_survives_the_next_close() {
 
         let path = Path::new("/t-0").join(names::segment_file(Offset(1), names::SNAPSHOT));
         let snapshot = (&*sim.disk as &dyn env::Disk).read(&path, 1000).unwrap();
-        assert!(ProducerStates::decode(&snapshot, 0).is_ok(), "stopped at {stop:?}: {snapshot:?}");
+        assert!(
+            ProducerStates::decode(&snapshot, 0).is_ok(),
+            "stopped at {stop:?}: {snapshot:?}"
+        );
         changes
     };
     for stop in 1..=lives(None) {
@@ -472,20 +571,34 @@ fn a_durable_snapshot_survives_the_next_close() {
 fn a_read_does_not_skip_the_lost_end_of_a_segment() {
     let sim = Sim::new(1);
     let open = |clean| {
-        let config = LogConfig { segment_bytes: 150, ..LogConfig::default() };
+        let config = LogConfig {
+            segment_bytes: 150,
+            ..LogConfig::default()
+        };
         let id = Uuid::from_u128(1);
-        Log::open(&sim.env(), Path::new("/t-0"), id, config, clean, Offset::ZERO).unwrap()
+        Log::open(
+            &sim.env(),
+            Path::new("/t-0"),
+            id,
+            config,
+            clean,
+            Offset::ZERO,
+        )
+        .unwrap()
     };
     let log = open(true);
     for n in 0..4 {
         let batch = batch(&[&n.to_string()]);
-        log.append_as_leader(&batch, LeaderEpoch(0), AppendOrigin::Client).unwrap();
+        log.append_as_leader(&batch, LeaderEpoch(0), AppendOrigin::Client)
+            .unwrap();
     }
 
     assert_eq!(log.segment_count(), 2);
     log.close().unwrap();
     let path = Path::new("/t-0").join(names::segment_file(Offset(0), names::LOG));
-    let file = (&*sim.disk as &dyn env::Disk).open(&path, OpenMode::Write).unwrap();
+    let file = (&*sim.disk as &dyn env::Disk)
+        .open(&path, OpenMode::Write)
+        .unwrap();
     let half = file.len().unwrap() / 2;
 
     for (left, readable) in [(half, 1), (0, 0)] {
@@ -498,11 +611,17 @@ fn a_read_does_not_skip_the_lost_end_of_a_segment() {
                 assert_eq!(read.unwrap(), Offset(from + 1));
             } else {
                 assert!(
-                    matches!(read, Err(crate::ReadError::Storage(LogError::Damaged { .. }))),
+                    matches!(
+                        read,
+                        Err(crate::ReadError::Storage(LogError::Damaged { .. }))
+                    ),
                     "{read:?}"
                 );
             }
         }
-        assert_eq!(log.read(Offset(2), log.log_end(), 1).unwrap().next_offset, Offset(3));
+        assert_eq!(
+            log.read(Offset(2), log.log_end(), 1).unwrap().next_offset,
+            Offset(3)
+        );
     }
 }

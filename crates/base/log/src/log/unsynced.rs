@@ -88,8 +88,11 @@ impl UnsyncedState {
 
     /// Hands all unsynced files and directory changes of a log over to a sync, and resets this state. `active_file` is the file of the active segment.
     pub(super) fn take_for_sync(&mut self, active_file: &Arc<dyn File>) -> SyncBatch {
-        let mut files: Vec<_> =
-            self.files.drain(..).map(|unsynced_file| unsynced_file.file).collect();
+        let mut files: Vec<_> = self
+            .files
+            .drain(..)
+            .map(|unsynced_file| unsynced_file.file)
+            .collect();
         files.append(&mut self.small_files);
         if std::mem::take(&mut self.is_active_segment_dirty) {
             files.push(active_file.clone());
@@ -109,7 +112,8 @@ impl UnsyncedState {
 
     /// Puts back what a sync has taken but not made durable, so that the next sync does it.
     pub(super) fn put_back(&mut self, batch: SyncBatch) {
-        self.files.extend(batch.files.into_iter().map(UnsyncedFile::from));
+        self.files
+            .extend(batch.files.into_iter().map(UnsyncedFile::from));
         self.has_closed_files |= batch.has_closed_files;
         self.pending_files.splice(..0, batch.pending_files);
         self.has_new_names |= batch.has_new_names;
@@ -121,7 +125,10 @@ impl UnsyncedState {
     pub fn truncate(&mut self, end_offset: Offset) {
         let end_offset = self.unjournaled.end_offset.min(end_offset);
         *self = UnsyncedState {
-            unjournaled: UnjournaledAppends { end_offset, ..UnjournaledAppends::default() },
+            unjournaled: UnjournaledAppends {
+                end_offset,
+                ..UnjournaledAppends::default()
+            },
             ..UnsyncedState::default()
         };
     }

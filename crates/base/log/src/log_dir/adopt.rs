@@ -25,9 +25,16 @@ impl LogDir {
         config: impl Into<Arc<LogConfig>>,
         (log_start, log_end): (Offset, Offset),
     ) -> Result<Arc<Log>, LogError> {
-        let offsets =
-            CheckpointOffsets { log_start, recovery_point: log_end, durable_end: log_end };
-        self.logs.lock().catalogue.entry((topic_id, partition), topic).offsets = offsets;
+        let offsets = CheckpointOffsets {
+            log_start,
+            recovery_point: log_end,
+            durable_end: log_end,
+        };
+        self.logs
+            .lock()
+            .catalogue
+            .entry((topic_id, partition), topic)
+            .offsets = offsets;
         self.open_log(topic, partition, topic_id, config)
     }
 }

@@ -37,7 +37,10 @@ impl LogDir {
     /// them. A log that cannot be synced keeps its old recovery point. The first such error is
     /// returned after all other logs were synced.
     pub fn checkpoint(&self) -> Result<(), LogError> {
-        run_traced(&self.env, "checkpoint", || self.sync_logs_and_write_catalogue()).0
+        run_traced(&self.env, "checkpoint", || {
+            self.sync_logs_and_write_catalogue()
+        })
+        .0
     }
 
     /// Syncs all logs of the directory, one by one or with one sync of the file system if they are many. Then stores their recovery points in the catalogue, the file with every partition's state. Releases the write-ahead journal's entries only if everything in them is synced in the segments.
@@ -61,7 +64,9 @@ impl LogDir {
         let failure = if unsynced_logs.len() > INDIVIDUAL_SYNCS_MAX {
             let old_snapshots = RefCell::new(Vec::new());
             let prepare = |log: &Arc<Log>| {
-                old_snapshots.borrow_mut().push((log.clone(), log.schedule_index_if_grown()?));
+                old_snapshots
+                    .borrow_mut()
+                    .push((log.clone(), log.schedule_index_if_grown()?));
                 Ok(true)
             };
             // Nothing has to be undone for a log that could not be synced.
@@ -93,7 +98,11 @@ impl LogDir {
 
         // The journal is still needed if anything could not be synced, or is not synced yet.
         let is_all_synced = failure.is_none() && !has_unsynced_closing_log && is_journal_replayed;
-        let entries = if is_all_synced { JournalEntries::Release } else { JournalEntries::Retain };
+        let entries = if is_all_synced {
+            JournalEntries::Release
+        } else {
+            JournalEntries::Retain
+        };
         self.write_catalogue(next_sequence, entries)?;
         failure.map_or(Ok(()), Err)
     }
@@ -119,7 +128,9 @@ impl LogDir {
         let open_logs = self.open_logs_with_keys();
         let batch_size = IDLE_CLOSE_BATCH_MIN.max(open_logs.len() / IDLE_CLOSE_DIVISOR);
         // The check may read from the disk, so make it without holding a lock. Make it just before each batch, because a log may be used again while others are being closed.
-        let mut idle_logs = open_logs.into_iter().filter(|(_, log)| !log.check_and_reset_in_use());
+        let mut idle_logs = open_logs
+            .into_iter()
+            .filter(|(_, log)| !log.check_and_reset_in_use());
         loop {
             let mut batch: Vec<_> = idle_logs.by_ref().take(batch_size).collect();
             if batch.is_empty() || self.fatal_error.get().is_some() {
@@ -174,10 +185,15 @@ impl LogDir {
         batch.sort_by_key(|(key, _)| *key);
         {
             let mut logs = self.logs.lock();
-            let LogTable { open, in_transition, .. } = &mut *logs;
+            let LogTable {
+                open,
+                in_transition,
+                ..
+            } = &mut *logs;
             batch.retain(|(key, log)| {
-                let is_current =
-                    open.get(key).is_some_and(|(_, open_log)| Arc::ptr_eq(open_log, log));
+                let is_current = open
+                    .get(key)
+                    .is_some_and(|(_, open_log)| Arc::ptr_eq(open_log, log));
                 // Claims the partition, unless another thread has.
                 is_current && in_transition.insert(*key)
             });
@@ -260,7 +276,11 @@ impl LogDir {
         let next_sequence = self.journal.begin_replay_point();
         self.move_to_catalogue(&self.open_logs_with_keys());
         let is_all_synced = failure.is_none() && matches!(is_journal_replayed, Ok(true));
-        let entries = if is_all_synced { JournalEntries::Release } else { JournalEntries::Retain };
+        let entries = if is_all_synced {
+            JournalEntries::Release
+        } else {
+            JournalEntries::Retain
+        };
         let catalogue_result = self.write_catalogue(next_sequence, entries);
         failure.map_or(catalogue_result, Err)
     }
@@ -271,7 +291,10 @@ impl LogDir {
             self.sync_together(logs, |log| log.begin_close(), |log| log.undo_close())
         } else {
             // Close all of them, even if one fails.
-            logs.iter().filter_map(|log| log.close().err()).collect::<Vec<_>>().pop()
+            logs.iter()
+                .filter_map(|log| log.close().err())
+                .collect::<Vec<_>>()
+                .pop()
         };
         for log in logs.iter().filter(|log| log.is_closed()) {
             // The next open of the log removes what is left.
@@ -297,7 +320,9 @@ impl LogDir {
         for log in logs {
             let sync_guard = log.sync_lock.lock();
             match prepare(log).and_then(|needs_sync| {
-                needs_sync.then(|| log.prepare_sync(SyncMethod::FileSystem)).transpose()
+                needs_sync
+                    .then(|| log.prepare_sync(SyncMethod::FileSystem))
+                    .transpose()
             }) {
                 Ok(Some(mut prepared)) => {
                     prepared.close_files();
@@ -311,7 +336,9 @@ impl LogDir {
             }
         }
 
-        if prepared_logs.iter().any(|(_, _, prepared)| !prepared.is_empty())
+        if prepared_logs
+            .iter()
+            .any(|(_, _, prepared)| !prepared.is_empty())
             && let Err(error) = self.sync_file_system()
         {
             for (log, _sync_guard, prepared) in prepared_logs {

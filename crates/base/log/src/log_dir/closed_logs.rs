@@ -32,7 +32,8 @@ impl ClosedLogState {
             |timestamp: Timestamp| u64::try_from(now_ms.saturating_sub(timestamp.0)).unwrap_or(0);
         let (retention_ms, retention_bytes) = config.local_retention();
         let is_too_old = retention_ms.is_some_and(|limit| {
-            self.retention_timestamp.is_none_or(|timestamp| age_ms(timestamp) > limit)
+            self.retention_timestamp
+                .is_none_or(|timestamp| age_ms(timestamp) > limit)
         });
         self.size_bytes > 0
             && (is_too_old || retention_bytes.is_some_and(|limit| self.size_bytes > limit))
@@ -61,7 +62,9 @@ impl LogDir {
     #[must_use]
     pub fn needs_recovery(&self, topic_id: Uuid, partition: i32) -> bool {
         let logs = self.logs.lock();
-        logs.catalogue.get((topic_id, partition)).is_some_and(|entry| entry.clean_close.is_none())
+        logs.catalogue
+            .get((topic_id, partition))
+            .is_some_and(|entry| entry.clean_close.is_none())
     }
 
     /// Whether the partition was never written to. Such a partition has no directory.
@@ -75,6 +78,10 @@ impl LogDir {
                 || logs.catalogue.get(key).is_some()
         };
         // A process that was killed may have created the directory without storing the partition's state.
-        !is_known && !self.env.disk.exists(&self.path.join(names::partition_dir(topic, partition)))
+        !is_known
+            && !self
+                .env
+                .disk
+                .exists(&self.path.join(names::partition_dir(topic, partition)))
     }
 }

@@ -39,9 +39,14 @@ pub(super) enum Disposal {
 impl LogDir {
     /// Deletes a log and its partition directory, and waits until the files are removed.
     pub fn delete_log(&self, log: &Log) -> Result<(), LogError> {
-        let open_entry = self.logs.lock().open.iter().find_map(|(key, (topic, open_log))| {
-            std::ptr::eq(&**open_log, log).then(|| (topic.clone(), *key))
-        });
+        let open_entry = self
+            .logs
+            .lock()
+            .open
+            .iter()
+            .find_map(|(key, (topic, open_log))| {
+                std::ptr::eq(&**open_log, log).then(|| (topic.clone(), *key))
+            });
         match open_entry {
             Some((topic, (topic_id, partition))) => {
                 self.delete_partitions(&topic, topic_id, &[partition])?;
@@ -54,14 +59,20 @@ impl LogDir {
     /// Deletes a partition directory, whether or not its log is open, and whatever topic id it has. Also drops the stored state of every topic id that has used this name.
     pub fn delete_partition(&self, topic: &str, partition: i32) -> Result<(), LogError> {
         let dir = self.path.join(names::partition_dir(topic, partition));
-        let metadata = self.env.disk.read(&dir.join(names::PARTITION_METADATA), 1024);
+        let metadata = self
+            .env
+            .disk
+            .read(&dir.join(names::PARTITION_METADATA), 1024);
         let dir_topic_id = metadata.ok().and_then(|bytes| parse_topic_id(&bytes));
         let topic_ids: Vec<Uuid> = {
             let logs = self.logs.lock();
             let entries = logs.catalogue.iter();
             let same_name =
                 entries.filter(|((_, index), name, _)| *index == partition && *name == topic);
-            same_name.map(|((topic_id, _), ..)| topic_id).chain(dir_topic_id).collect()
+            same_name
+                .map(|((topic_id, _), ..)| topic_id)
+                .chain(dir_topic_id)
+                .collect()
         };
 
         // The first call removes the directory. The other topic ids had the same directory name
@@ -79,12 +90,16 @@ impl LogDir {
     pub fn find_orphaned_dirs(&self, is_known: impl Fn(Uuid) -> bool) -> Vec<PathBuf> {
         let unknown_partitions: Vec<(TopicIdPartition, PathBuf)> = {
             let logs = self.logs.lock();
-            let unknown_partitions =
-                logs.catalogue.iter().filter(|((topic_id, _), ..)| !is_known(*topic_id));
+            let unknown_partitions = logs
+                .catalogue
+                .iter()
+                .filter(|((topic_id, _), ..)| !is_known(*topic_id));
             let dir = |topic, (_, partition): TopicIdPartition| {
                 self.path.join(names::partition_dir(topic, partition))
             };
-            unknown_partitions.map(|(key, topic, _)| (key, dir(topic, key))).collect()
+            unknown_partitions
+                .map(|(key, topic, _)| (key, dir(topic, key)))
+                .collect()
         };
 
         let mut orphaned_dirs = Vec::new();
@@ -97,7 +112,9 @@ impl LogDir {
         }
 
         orphaned_dirs.extend(
-            self.uncatalogued_dirs().filter(|(id, _)| !is_known(*id)).map(|(_, path)| path),
+            self.uncatalogued_dirs()
+                .filter(|(id, _)| !is_known(*id))
+                .map(|(_, path)| path),
         );
         orphaned_dirs
     }
@@ -124,20 +141,29 @@ impl LogDir {
         let mut topics: BTreeMap<(String, Uuid), Vec<i32>> = BTreeMap::new();
         for dir in dirs {
             // Check the topic id in the directory itself. A later topic of the same name may have taken it over.
-            let metadata = self.env.disk.read(&dir.join(names::PARTITION_METADATA), 1024);
+            let metadata = self
+                .env
+                .disk
+                .read(&dir.join(names::PARTITION_METADATA), 1024);
             let topic_id = metadata
                 .ok()
                 .and_then(|bytes| parse_topic_id(&bytes))
                 .filter(|topic_id| is_deleted(*topic_id));
-            let parsed_name =
-                dir.file_name().and_then(|name| names::parse_partition_dir(name.to_str()?));
+            let parsed_name = dir
+                .file_name()
+                .and_then(|name| names::parse_partition_dir(name.to_str()?));
             if let Some((topic_id, (topic, partition))) = topic_id.zip(parsed_name) {
-                topics.entry((topic.to_owned(), topic_id)).or_default().push(partition);
+                topics
+                    .entry((topic.to_owned(), topic_id))
+                    .or_default()
+                    .push(partition);
             }
         }
-        topics.iter().try_for_each(|((topic, topic_id), partitions)| {
-            self.delete_partitions(topic, *topic_id, partitions)
-        })
+        topics
+            .iter()
+            .try_for_each(|((topic, topic_id), partitions)| {
+                self.delete_partitions(topic, *topic_id, partitions)
+            })
     }
 
     /// The topic id and index of every partition in this log directory: those in the catalogue, its stored list of partitions, and those that only have a directory.
@@ -163,13 +189,17 @@ impl LogDir {
     /// cannot be read.
     fn read_end_offset(&self, dir: &Path) -> Option<Offset> {
         let entries = self.env.disk.read_dir(dir).ok()?;
-        let segment_files =
-            entries.iter().filter_map(|entry| names::parse_segment_file(&entry.name));
-        let (base_offset, _) =
-            segment_files.filter(|(_, extension)| *extension == names::LOG).max()?;
-        let mut batches =
-            dump::open(&*self.env.disk, &dir.join(names::segment_file(base_offset, names::LOG)))
-                .ok()?;
+        let segment_files = entries
+            .iter()
+            .filter_map(|entry| names::parse_segment_file(&entry.name));
+        let (base_offset, _) = segment_files
+            .filter(|(_, extension)| *extension == names::LOG)
+            .max()?;
+        let mut batches = dump::open(
+            &*self.env.disk,
+            &dir.join(names::segment_file(base_offset, names::LOG)),
+        )
+        .ok()?;
         batches.try_fold(base_offset, |_, entry| match entry {
             dump::DumpEntry::Batch(batch) => Some(batch.header.next_offset()),
             _ => None,
@@ -182,7 +212,9 @@ impl LogDir {
         let catalogued_names: BTreeSet<String> = {
             let logs = self.logs.lock();
             let partitions = logs.catalogue.iter();
-            partitions.map(|((_, index), topic, _)| names::partition_dir(topic, index)).collect()
+            partitions
+                .map(|((_, index), topic, _)| names::partition_dir(topic, index))
+                .collect()
         };
         entries.into_iter().filter_map(move |entry| {
             if names::parse_partition_dir(&entry.name).is_none()
@@ -192,7 +224,10 @@ impl LogDir {
             }
 
             let path = self.path.join(&entry.name);
-            let metadata = self.env.disk.read(&path.join(names::PARTITION_METADATA), 1024);
+            let metadata = self
+                .env
+                .disk
+                .read(&path.join(names::PARTITION_METADATA), 1024);
             Some((parse_topic_id(&metadata.ok()?)?, path))
         })
     }
@@ -259,8 +294,10 @@ impl LogDir {
 
         let mut logs = self.logs.lock();
         let mut take_log = |key| logs.open.remove(&key).map(|(_, log)| log);
-        let removed_partitions: Vec<_> =
-            renamed_dirs.into_iter().map(|(dir, key)| (key, dir, take_log(key))).collect();
+        let removed_partitions: Vec<_> = renamed_dirs
+            .into_iter()
+            .map(|(dir, key)| (key, dir, take_log(key)))
+            .collect();
         for key in &keys {
             logs.open.remove(key);
             logs.catalogue.remove(*key);
@@ -319,7 +356,9 @@ impl LogDir {
     fn remove_partition_dir(&self, dir: &Path, log: Option<Arc<Log>>) -> Result<(), LogError> {
         let disk = &*self.env.disk;
         let in_use = log.map(files_in_use).unwrap_or_default();
-        let entries = disk.read_dir(dir).map_err(|error| LogError::io(dir, "list", error))?;
+        let entries = disk
+            .read_dir(dir)
+            .map_err(|error| LogError::io(dir, "list", error))?;
         for entry in entries {
             // All other files are small. If the log is not open, its readers are not known. One
             // that is still reading after such a long time reaches the end of the file early.
@@ -334,7 +373,8 @@ impl LogDir {
                 files::remove(disk, &path)?;
             }
         }
-        disk.remove_dir_all(dir).map_err(|error| LogError::io(dir, "remove", error))
+        disk.remove_dir_all(dir)
+            .map_err(|error| LogError::io(dir, "remove", error))
     }
 }
 
@@ -348,13 +388,20 @@ fn files_in_use(log: Arc<Log>) -> BTreeSet<OsString> {
         .into_iter()
         .flat_map(|deleted| deleted.segments)
         .map(|(segment, _)| segment);
-    let segments: Vec<Arc<Segment>> =
-        log.segments.load().iter().cloned().chain(deleted_segments).collect();
+    let segments: Vec<Arc<Segment>> = log
+        .segments
+        .load()
+        .iter()
+        .cloned()
+        .chain(deleted_segments)
+        .collect();
     drop(log);
 
     let name_if_in_use = |segment: Arc<Segment>| {
         let name = segment.path().file_name()?.to_owned();
-        let file = segment.raw_file_if_open().map(|file| Arc::downgrade(&file))?;
+        let file = segment
+            .raw_file_if_open()
+            .map(|file| Arc::downgrade(&file))?;
         // Dropping the segment also closes the file that it holds open itself.
         drop(segment);
         (file.strong_count() > 0).then_some(name)

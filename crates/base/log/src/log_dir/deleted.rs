@@ -36,8 +36,10 @@ impl DeletedPartitions {
         let replaced = Mutex::new(find_replaced(path, &entries));
         let is_deleted =
             |entry: &DirEntry| entry.is_dir && entry.name.ends_with(names::DELETED_DIR);
-        let deleted_dirs =
-            entries.into_iter().filter(is_deleted).map(|entry| (path.join(entry.name), None));
+        let deleted_dirs = entries
+            .into_iter()
+            .filter(is_deleted)
+            .map(|entry| (path.join(entry.name), None));
         DeletedPartitions {
             pending_removal: Mutex::new(deleted_dirs.collect()),
             replaced,

@@ -105,7 +105,9 @@ pub struct LogDirClaim {
 
 impl std::fmt::Debug for LogDirClaim {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Claim").field("identity", &self.identity).finish_non_exhaustive()
+        f.debug_struct("Claim")
+            .field("identity", &self.identity)
+            .finish_non_exhaustive()
     }
 }
 
@@ -122,15 +124,23 @@ impl LogDirClaim {
         // This comes before the lock file is created, so that a foreign directory is never changed.
         let is_initialized = is_initialized_dir(disk, path)?;
         create_durably(disk, path).map_err(|source| unwritable_error(path, source))?;
-        let lock = disk.lock(&path.join(LOCK)).map_err(|source| match source.kind() {
-            io::ErrorKind::WouldBlock => LogDirError::Locked { path: path.to_owned() },
-            _ => unwritable_error(path, source),
-        })?;
+        let lock = disk
+            .lock(&path.join(LOCK))
+            .map_err(|source| match source.kind() {
+                io::ErrorKind::WouldBlock => LogDirError::Locked {
+                    path: path.to_owned(),
+                },
+                _ => unwritable_error(path, source),
+            })?;
 
         if is_initialized {
             let identity = read_identity(disk, path)?;
             identity.check(path, node_id, cluster_id)?;
-            return Ok(LogDirClaim { identity, is_new: false, lock });
+            return Ok(LogDirClaim {
+                identity,
+                is_new: false,
+                lock,
+            });
         }
 
         let random_id = || Uuid::from_bytes(env.random.id());
@@ -139,9 +149,16 @@ impl LogDirClaim {
             node_id,
             directory_id: directory_id.unwrap_or_else(random_id),
         };
-        disk.replace(&path.join(META), format_meta_properties(&identity).as_bytes())
-            .map_err(|source| unwritable_error(path, source))?;
-        Ok(LogDirClaim { identity, is_new: true, lock })
+        disk.replace(
+            &path.join(META),
+            format_meta_properties(&identity).as_bytes(),
+        )
+        .map_err(|source| unwritable_error(path, source))?;
+        Ok(LogDirClaim {
+            identity,
+            is_new: true,
+            lock,
+        })
     }
 
     /// Reads the identity without locking or changing the directory. Returns `None` if it is
@@ -150,7 +167,9 @@ impl LogDirClaim {
         disk: &dyn Disk,
         path: &Path,
     ) -> Result<Option<LogDirIdentity>, LogDirError> {
-        is_initialized_dir(disk, path)?.then(|| read_identity(disk, path)).transpose()
+        is_initialized_dir(disk, path)?
+            .then(|| read_identity(disk, path))
+            .transpose()
     }
 }
 
@@ -183,7 +202,10 @@ impl LogDirIdentity {
 }
 
 pub(super) fn unwritable_error(path: &Path, source: io::Error) -> LogDirError {
-    LogDirError::Unwritable { path: path.to_owned(), source }
+    LogDirError::Unwritable {
+        path: path.to_owned(),
+        source,
+    }
 }
 
 /// Creates a directory with its missing parents, and makes them durable.
@@ -194,7 +216,11 @@ fn create_durably(disk: &dyn Disk, path: &Path) -> io::Result<()> {
         .collect();
     disk.create_dir_all(path)?;
     for parent in missing_dirs.iter().rev().filter_map(|dir| dir.parent()) {
-        let parent = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };
+        let parent = if parent.as_os_str().is_empty() {
+            Path::new(".")
+        } else {
+            parent
+        };
         disk.sync_dir(parent)?;
     }
     Ok(())
@@ -215,10 +241,14 @@ fn is_initialized_dir(disk: &dyn Disk, path: &Path) -> Result<bool, LogDirError>
         if text.lines().any(|line| line.trim() == WALSER_VERSION_LINE) {
             return Ok(true);
         }
-        return Err(LogDirError::ForeignKafka { path: path.to_owned() });
+        return Err(LogDirError::ForeignKafka {
+            path: path.to_owned(),
+        });
     }
 
-    let entries = disk.read_dir(path).map_err(|source| unwritable_error(path, source))?;
+    let entries = disk
+        .read_dir(path)
+        .map_err(|source| unwritable_error(path, source))?;
     // Files left by an interrupted first start of ours or by `rm *`, and files that file systems create.
     let harmless_names = [
         LOCK,
@@ -239,7 +269,10 @@ fn is_initialized_dir(disk: &dyn Disk, path: &Path) -> Result<bool, LogDirError>
     if foreign_names.is_empty() {
         return Ok(false);
     }
-    Err(LogDirError::Foreign { path: path.to_owned(), found: foreign_names })
+    Err(LogDirError::Foreign {
+        path: path.to_owned(),
+        found: foreign_names,
+    })
 }
 
 /// The content of a log directory's `meta.properties`: Kafka's version 1, with one more line that marks it as Walser's.
@@ -260,18 +293,24 @@ fn read_identity(disk: &dyn Disk, path: &Path) -> Result<LogDirIdentity, LogDirE
         .map_err(|error| LogError::io(&meta_path, "read", error))?;
     let text = String::from_utf8_lossy(&bytes).into_owned();
     let property = |key: &str| {
-        let line = text.lines().find_map(|line| line.trim().strip_prefix(key)?.strip_prefix('='));
+        let line = text
+            .lines()
+            .find_map(|line| line.trim().strip_prefix(key)?.strip_prefix('='));
         line.map(str::trim).ok_or_else(|| LogDirError::Damaged {
             path: meta_path.clone(),
             what: format!("{key} is missing"),
         })
     };
 
-    let malformed =
-        |what: &str| LogDirError::Damaged { path: meta_path.clone(), what: what.to_owned() };
+    let malformed = |what: &str| LogDirError::Damaged {
+        path: meta_path.clone(),
+        what: what.to_owned(),
+    };
     Ok(LogDirIdentity {
         cluster_id: property("cluster.id")?.to_owned(),
-        node_id: property("node.id")?.parse().map_err(|_| malformed("node.id is not a number"))?,
+        node_id: property("node.id")?
+            .parse()
+            .map_err(|_| malformed("node.id is not a number"))?,
         directory_id: names::parse_id(property("directory.id")?)
             .ok_or_else(|| malformed("directory.id is not a valid id"))?,
     })

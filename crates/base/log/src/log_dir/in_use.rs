@@ -39,7 +39,9 @@ pub(super) fn invalidate_stale_closes(disk: &dyn Disk, dir: &Path, catalogue: &m
         for (partition, entry) in &mut topic.partitions {
             let dir = dir.join(names::partition_dir(&topic.name, *partition));
             let log_end = entry.offsets.recovery_point;
-            entry.clean_close.take_if(|clean_close| has_changed(disk, &dir, clean_close, log_end));
+            entry
+                .clean_close
+                .take_if(|clean_close| has_changed(disk, &dir, clean_close, log_end));
         }
     }
 }

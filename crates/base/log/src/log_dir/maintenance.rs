@@ -51,7 +51,9 @@ impl LogDir {
     /// The bytes that producers may not use. `None` if the disk does not tell its size.
     #[must_use]
     pub fn reserve_bytes(&self) -> Option<u64> {
-        self.space().ok().map(|space| self.free_space.reserve_for_disk(space.total))
+        self.space()
+            .ok()
+            .map(|space| self.free_space.reserve_for_disk(space.total))
     }
 
     /// Whether producers are rejected because only the reserve is left.

@@ -37,7 +37,8 @@ impl LogDir {
         let may_hold_records = |entry: &DirEntry| {
             entry.name == journal::DIR_NAME || (entry.is_dir && entry.name.contains('-'))
         };
-        disk.read_dir(path).is_ok_and(|entries| !entries.iter().any(may_hold_records))
+        disk.read_dir(path)
+            .is_ok_and(|entries| !entries.iter().any(may_hold_records))
     }
 
     /// Opens a log directory. Initializes it if it is empty or missing, with a random cluster id.
@@ -75,8 +76,13 @@ impl LogDir {
         journal_config: JournalConfig,
     ) -> Result<LogDir, LogDirError> {
         let disk = &*env.disk;
-        disk.watch_write_errors(path).map_err(|error| LogError::io(path, "open", error))?;
-        let LogDirClaim { identity, is_new, lock } = claim;
+        disk.watch_write_errors(path)
+            .map_err(|error| LogError::io(path, "open", error))?;
+        let LogDirClaim {
+            identity,
+            is_new,
+            lock,
+        } = claim;
         let (mut catalogue, stored_checksum) = read_catalogue(disk, path)?;
         let free_space = Arc::new(FreeSpace::new(env, path.to_owned()));
         // On a full disk, this frees the few megabytes that the replay needs.
@@ -87,7 +93,9 @@ impl LogDir {
         // relying on it.
         files::sync_dir(disk, path)?;
 
-        let entries = disk.read_dir(path).map_err(|error| LogError::io(path, "list", error))?;
+        let entries = disk
+            .read_dir(path)
+            .map_err(|error| LogError::io(path, "list", error))?;
         permissions::make_record_dirs_private(disk, path, &entries);
         let deleted = DeletedPartitions::find_interrupted(path, entries);
 
@@ -119,7 +127,9 @@ impl LogDir {
         let was_clean = !is_new
             && !has_crashed
             && replay_report.entry_count == 0
-            && catalogue.iter().all(|(_, _, entry)| entry.clean_close.is_some());
+            && catalogue
+                .iter()
+                .all(|(_, _, entry)| entry.clean_close.is_some());
         let journal_start = catalogue.journal_start;
         let has_replayed = replay_report.entry_count > 0 || !replay_report.damage.is_empty();
         let is_replay_synced = has_replayed && !replay_report.needs_sync;
@@ -128,8 +138,11 @@ impl LogDir {
         let is_catalogue_ahead = catalogue.offsets_replay_start > journal.begin_replay_point();
         catalogue.offsets_replay_start = journal_start;
         // A rebuilt catalogue is newer than all checkpoint offsets in the journal.
-        let next_sequence =
-            if is_catalogue_missing { journal.begin_replay_point() } else { journal_start };
+        let next_sequence = if is_catalogue_missing {
+            journal.begin_replay_point()
+        } else {
+            journal_start
+        };
         let dir = LogDir {
             env: env.clone(),
             path: path.to_owned(),
@@ -145,7 +158,10 @@ impl LogDir {
             catalogue_len: AtomicUsize::new(0),
             watermarks: Mutex::new(HighWatermarks::read(disk, path)),
             watermarks_write_lock: Mutex::default(),
-            logs: Mutex::new(LogTable { catalogue, ..LogTable::default() }),
+            logs: Mutex::new(LogTable {
+                catalogue,
+                ..LogTable::default()
+            }),
             transition_ended: Condvar::new(),
             deleted,
             handle_budget: Arc::default(),
@@ -157,8 +173,11 @@ impl LogDir {
         if is_replay_synced || is_catalogue_ahead || is_catalogue_missing {
             // The journal's content is in the segments now. Record that in the catalogue, so that
             // the journal can start anew.
-            let journal_entries =
-                if is_replay_synced { JournalEntries::Release } else { JournalEntries::Retain };
+            let journal_entries = if is_replay_synced {
+                JournalEntries::Release
+            } else {
+                JournalEntries::Retain
+            };
             match dir.write_catalogue(next_sequence, journal_entries) {
                 // The next checkpoint will do it. If there is a restart first, it reads the same
                 // journal again.
@@ -179,7 +198,10 @@ impl LogDir {
                 if let Some((topic, partition)) = names::parse_partition_dir(&name)
                     && ends.contains_key(&(topic_id, partition))
                 {
-                    self.logs.lock().catalogue.entry((topic_id, partition), topic);
+                    self.logs
+                        .lock()
+                        .catalogue
+                        .entry((topic_id, partition), topic);
                 }
             }
         }
@@ -209,10 +231,10 @@ fn read_catalogue(
         }
         Err(error) => return Err(LogError::io(&path, "read", error).into()),
     };
-    Catalogue::decode(&bytes).map(|catalogue| (catalogue, catalogue_checksum_of(&bytes))).map_err(
-        |what| LogDirError::Damaged {
+    Catalogue::decode(&bytes)
+        .map(|catalogue| (catalogue, catalogue_checksum_of(&bytes)))
+        .map_err(|what| LogDirError::Damaged {
             path,
             what: format!("{what}; remove the file, and the next start rebuilds it"),
-        },
-    )
+        })
 }

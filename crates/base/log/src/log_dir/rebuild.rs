@@ -27,11 +27,16 @@ pub(super) fn rebuild_catalogue(
     catalogue: &mut Catalogue,
 ) -> Result<(), LogError> {
     let mut partition_count = 0_usize;
-    for entry in disk.read_dir(path).map_err(|error| LogError::io(path, "list", error))? {
+    for entry in disk
+        .read_dir(path)
+        .map_err(|error| LogError::io(path, "list", error))?
+    {
         if !entry.is_dir {
             continue;
         }
-        let Some((topic, partition)) = names::parse_partition_dir(&entry.name) else { continue };
+        let Some((topic, partition)) = names::parse_partition_dir(&entry.name) else {
+            continue;
+        };
         let dir = path.join(&entry.name);
         let metadata_path = dir.join(names::PARTITION_METADATA);
         if !disk.exists(&metadata_path) {
@@ -52,7 +57,8 @@ pub(super) fn rebuild_catalogue(
     }
 
     if partition_count > 0 {
-        disk.sync_all(path).map_err(|error| LogError::io(path, "sync", error))?;
+        disk.sync_all(path)
+            .map_err(|error| LogError::io(path, "sync", error))?;
         tracing::warn!(
             dir = %path.display(), partitions = partition_count,
             "the catalogue is missing and was rebuilt; each partition is checked when it is opened"
@@ -63,14 +69,17 @@ pub(super) fn rebuild_catalogue(
 
 /// Derives a partition's checkpoint offsets from its files alone. Every valid batch counts as durable, and the recovery point is the first segment, so that recovery checks all batches. `None` if it has no segment.
 fn offsets_from_files(disk: &dyn Disk, dir: &Path) -> Result<Option<CheckpointOffsets>, LogError> {
-    let entries = disk.read_dir(dir).map_err(|error| LogError::io(dir, "list", error))?;
+    let entries = disk
+        .read_dir(dir)
+        .map_err(|error| LogError::io(dir, "list", error))?;
     let base_offsets = || names::file_offsets(&entries, names::LOG);
     let Some((first_base, last_base)) = base_offsets().min().zip(base_offsets().max()) else {
         return Ok(None);
     };
     let path = dir.join(names::segment_file(last_base, names::LOG));
-    let file =
-        disk.open(&path, OpenMode::Read).map_err(|error| LogError::io(&path, "open", error))?;
+    let file = disk
+        .open(&path, OpenMode::Read)
+        .map_err(|error| LogError::io(&path, "open", error))?;
     let durable_end = find_valid_end(&*file, &path, last_base)?;
     let log_start = names::file_offsets(&entries, names::START).fold(first_base, Offset::max);
     Ok(Some(CheckpointOffsets {
@@ -107,8 +116,9 @@ fn find_valid_end(file: &dyn File, path: &Path, base_offset: Offset) -> Result<O
         None => (0, base_offset),
     };
     let mut walk = HeaderWalk::new(file, start_position, size);
-    while let Some((_, header)) =
-        walk.next().map_err(|error| error.into_log_error(path, end_offset))?
+    while let Some((_, header)) = walk
+        .next()
+        .map_err(|error| error.into_log_error(path, end_offset))?
     {
         end_offset = header.next_offset();
     }

@@ -38,8 +38,13 @@ impl LogDir {
         let random = names::format_id(Uuid::from_bytes(self.env.random.id()));
         let (topic_id, partition) = key;
         let unique = format!("{}.{partition}.{random}", names::format_id(topic_id));
-        let new_dir = self.path.join(names::renamed_dir(&name, &unique, names::REPLACED_DIR));
-        self.env.disk.rename(dir, &new_dir).map_err(|error| LogError::io(dir, "rename", error))?;
+        let new_dir = self
+            .path
+            .join(names::renamed_dir(&name, &unique, names::REPLACED_DIR));
+        self.env
+            .disk
+            .rename(dir, &new_dir)
+            .map_err(|error| LogError::io(dir, "rename", error))?;
 
         tracing::warn!(
             dir = %new_dir.display(),
@@ -88,11 +93,17 @@ mod tests {
         assert!(!bench.dir.delete_replaced(|_, _| false));
 
         let disk = bench.dir.disk();
-        let [(_, old)] = &bench.dir.deleted.replaced.lock().clone()[..] else { panic!("not kept") };
+        let [(_, old)] = &bench.dir.deleted.replaced.lock().clone()[..] else {
+            panic!("not kept")
+        };
         let segment = old.join(names::segment_file(records::Offset::ZERO, names::LOG));
         assert_eq!(disk.read(&segment, 1000).unwrap(), records);
 
-        assert!(bench.dir.delete_replaced(|id, partition| (id, partition) == (TOPIC, 0)));
+        assert!(
+            bench
+                .dir
+                .delete_replaced(|id, partition| (id, partition) == (TOPIC, 0))
+        );
         bench.dir.remove_deleted_files().unwrap();
         assert!(!disk.exists(old));
     }

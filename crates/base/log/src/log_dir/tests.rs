@@ -25,7 +25,17 @@ fn an_empty_directory_is_initialized_once() {
 
     drop(again);
     let other = LogDir::open(&sim.env(), Path::new(DATA), 2).unwrap_err();
-    assert!(matches!(other, LogDirError::WrongNode { found: 1, expected: 2, .. }), "{other}");
+    assert!(
+        matches!(
+            other,
+            LogDirError::WrongNode {
+                found: 1,
+                expected: 2,
+                ..
+            }
+        ),
+        "{other}"
+    );
 
     let other = LogDir::open_in_cluster(&sim.env(), Path::new(DATA), 1, Some("x")).unwrap_err();
     assert!(matches!(other, LogDirError::WrongCluster { .. }), "{other}");
@@ -43,26 +53,36 @@ fn a_second_process_is_refused() {
 
 #[test]
 fn a_foreign_directory_is_refused_and_not_changed() {
-    for (file, content) in
-        [("letters.txt", "dear"), ("meta.properties", "version=1\ncluster.id=abc\nnode.id=1\n")]
-    {
+    for (file, content) in [
+        ("letters.txt", "dear"),
+        ("meta.properties", "version=1\ncluster.id=abc\nnode.id=1\n"),
+    ] {
         let sim = Sim::new(1);
         sim.disk.create_dir_all(Path::new(DATA)).unwrap();
         let path = Path::new(DATA).join(file);
         let written = sim.disk.open(&path, OpenMode::Create).unwrap();
-        written.write_all_at(&[IoSlice::new(content.as_bytes())], 0).unwrap();
+        written
+            .write_all_at(&[IoSlice::new(content.as_bytes())], 0)
+            .unwrap();
 
         let before = sim.disk.change_count();
         let error = open(&sim).unwrap_err();
         match file {
             "letters.txt" => {
-                assert!(error.to_string().ends_with("it holds letters.txt"), "{error}");
+                assert!(
+                    error.to_string().ends_with("it holds letters.txt"),
+                    "{error}"
+                );
             }
             _ => assert!(matches!(error, LogDirError::ForeignKafka { .. }), "{error}"),
         }
 
         assert_eq!(sim.disk.change_count(), before, "{file}");
-        assert_eq!(sim.disk.read_dir(Path::new(DATA)).unwrap().len(), 1, "{file}");
+        assert_eq!(
+            sim.disk.read_dir(Path::new(DATA)).unwrap().len(),
+            1,
+            "{file}"
+        );
     }
 }
 
@@ -76,13 +96,22 @@ fn an_unwritable_directory_is_an_error() {
 
 fn value(sim: &Sim) -> Vec<u8> {
     let mut builder = records::BatchBuilder::new(records::Codec::None);
-    builder.push(records::Timestamp(sim.env().clock.wall_ms()), None, Some(b"v"), &[]);
+    builder.push(
+        records::Timestamp(sim.env().clock.wall_ms()),
+        None,
+        Some(b"v"),
+        &[],
+    );
     builder.build().unwrap().to_vec()
 }
 
 fn append(sim: &Sim, log: &Log) {
-    log.append_as_leader(&value(sim), records::LeaderEpoch(0), crate::AppendOrigin::Client)
-        .unwrap();
+    log.append_as_leader(
+        &value(sim),
+        records::LeaderEpoch(0),
+        crate::AppendOrigin::Client,
+    )
+    .unwrap();
 }
 
 #[test]
@@ -99,7 +128,9 @@ fn a_deleted_partition_leaves_nothing_behind() {
     assert!(matches!(log.sync(), Err(LogError::Closed)));
     assert!(!sim.disk.exists(&Path::new(DATA).join("a-b-2")));
 
-    let again = dir.open_log("a-b", 2, Uuid::from_u128(10), LogConfig::default()).unwrap();
+    let again = dir
+        .open_log("a-b", 2, Uuid::from_u128(10), LogConfig::default())
+        .unwrap();
     assert_eq!(again.log_end(), Offset(0));
     // One partition at rest, and one that never existed.
     append(&sim, &again);
@@ -108,7 +139,8 @@ fn a_deleted_partition_leaves_nothing_behind() {
     dir.close_idle_logs();
     assert!(dir.closed_log_state(Uuid::from_u128(10), 2).is_some());
 
-    dir.delete_partitions("a-b", Uuid::from_u128(10), &[2, 3]).unwrap();
+    dir.delete_partitions("a-b", Uuid::from_u128(10), &[2, 3])
+        .unwrap();
     assert!(dir.closed_log_state(Uuid::from_u128(10), 2).is_none());
     assert!(!sim.disk.exists(&Path::new(DATA).join("a-b-2")));
 }
@@ -131,9 +163,15 @@ fn an_idle_log_is_closed_and_reopened_unchanged() {
     assert!(resting.retention_timestamp.is_some());
     // Anyone who still holds the log can read, but must open it again before writing.
     assert!(log.read(Offset(0), Offset(1), 100).is_ok());
-    let refused =
-        log.append_as_leader(&value(&sim), records::LeaderEpoch(0), crate::AppendOrigin::Client);
-    assert!(matches!(refused, Err(crate::AppendError::Storage(LogError::Closed))));
+    let refused = log.append_as_leader(
+        &value(&sim),
+        records::LeaderEpoch(0),
+        crate::AppendOrigin::Client,
+    );
+    assert!(matches!(
+        refused,
+        Err(crate::AppendError::Storage(LogError::Closed))
+    ));
 
     let again = dir.open_log("t", 0, id, LogConfig::default()).unwrap();
     append(&sim, &again);
@@ -148,7 +186,10 @@ fn an_idle_log_is_closed_and_reopened_unchanged() {
     let dir = open(&sim).unwrap();
     assert!(!dir.needs_recovery(id, 0));
     assert_eq!(dir.closed_log_state(id, 0).unwrap().log_end, Offset(2));
-    let indexes = || sim.disk.exists(&Path::new(DATA).join("t-0/00000000000000000000.index"));
+    let indexes = || {
+        sim.disk
+            .exists(&Path::new(DATA).join("t-0/00000000000000000000.index"))
+    };
     assert!(indexes());
     let log = dir.open_log("t", 0, id, LogConfig::default()).unwrap();
     assert_eq!((log.log_end(), log.durable_end()), (Offset(2), Offset(2)));
@@ -162,9 +203,15 @@ fn a_log_that_was_used_after_it_was_at_rest_is_recovered() {
         let sim = Sim::new(1);
         let dir = open(&sim).unwrap();
         let id = Uuid::from_u128(9);
-        let durability =
-            if relaxed { crate::Durability::Relaxed } else { crate::Durability::Fsync };
-        let config = LogConfig { durability, ..LogConfig::default() };
+        let durability = if relaxed {
+            crate::Durability::Relaxed
+        } else {
+            crate::Durability::Fsync
+        };
+        let config = LogConfig {
+            durability,
+            ..LogConfig::default()
+        };
         append(&sim, &dir.open_log("t", 0, id, config.clone()).unwrap());
         dir.close_idle_logs();
         dir.close_idle_logs();
@@ -193,7 +240,9 @@ fn the_number_of_open_logs_is_limited() {
     let id = Uuid::from_u128(9);
     for round in 1..=3 {
         for partition in 0..300 {
-            let log = dir.open_log("t", partition, id, LogConfig::default()).unwrap();
+            let log = dir
+                .open_log("t", partition, id, LogConfig::default())
+                .unwrap();
             append(&sim, &log);
             assert_eq!(log.log_end(), Offset(round));
             assert!(dir.open_logs().len() <= 101);
@@ -208,7 +257,9 @@ fn a_log_is_open_when_open_log_returns_it() {
     sim.disk.limit_open_files(30);
     let dir = open(&sim).unwrap();
     for partition in 0..100 {
-        let log = dir.open_log("t", partition, Uuid::from_u128(9), LogConfig::default()).unwrap();
+        let log = dir
+            .open_log("t", partition, Uuid::from_u128(9), LogConfig::default())
+            .unwrap();
         assert!(!log.is_closed(), "{partition}");
         append(&sim, &log);
     }
@@ -220,12 +271,18 @@ fn a_busy_log_stays_open_when_too_many_are() {
     let sim = Sim::new(1);
     sim.disk.limit_open_files(100);
     let dir = open(&sim).unwrap();
-    let log = |n| dir.open_log("t", n, Uuid::from_u128(9), LogConfig::default()).unwrap();
+    let log = |n| {
+        dir.open_log("t", n, Uuid::from_u128(9), LogConfig::default())
+            .unwrap()
+    };
     let busy = [log(0), log(1000)];
     for n in 1..1000 {
         append(&sim, &log(n));
         busy.iter().for_each(|log| log.touch());
-        assert!(!busy.iter().any(|log| log.is_closed()), "when {n} was opened");
+        assert!(
+            !busy.iter().any(|log| log.is_closed()),
+            "when {n} was opened"
+        );
     }
 }
 
@@ -235,8 +292,14 @@ fn logs_that_roll_faster_than_they_are_synced_do_not_run_out_of_handles() {
     let sim = Sim::new(1);
     sim.disk.limit_open_files(100);
     let dir = open(&sim).unwrap();
-    let config = LogConfig { segment_bytes: 100, ..LogConfig::default() };
-    let log = |n| dir.open_log("t", n, Uuid::from_u128(9), config.clone()).unwrap();
+    let config = LogConfig {
+        segment_bytes: 100,
+        ..LogConfig::default()
+    };
+    let log = |n| {
+        dir.open_log("t", n, Uuid::from_u128(9), config.clone())
+            .unwrap()
+    };
     let logs: Vec<_> = (0..50).map(log).collect();
     for _ in 0..5 {
         logs.iter().for_each(|log| append(&sim, log));
@@ -251,7 +314,9 @@ fn logs_that_roll_faster_than_they_are_synced_do_not_run_out_of_handles() {
     sim.disk.crash(CrashLoss::Everything);
     let dir = open(&sim).unwrap();
     for n in 0..50 {
-        let log = dir.open_log("t", n, Uuid::from_u128(9), config.clone()).unwrap();
+        let log = dir
+            .open_log("t", n, Uuid::from_u128(9), config.clone())
+            .unwrap();
         assert_eq!((log.log_end(), log.segments.load().len()), (Offset(5), 5));
     }
 }
@@ -267,16 +332,27 @@ fn retention_does_not_keep_old_segments_open() {
         retention_ms: Some(1 << 40),
         max_compaction_lag_ms: 1 << 40,
         min_compaction_lag_ms: 1,
-        cleanup: crate::CleanupPolicy { delete: true, compact: true },
+        cleanup: crate::CleanupPolicy {
+            delete: true,
+            compact: true,
+        },
         ..LogConfig::default()
     };
 
-    let open = |n| dir.open_log("t", n, Uuid::from_u128(9), config.clone()).unwrap();
+    let open = |n| {
+        dir.open_log("t", n, Uuid::from_u128(9), config.clone())
+            .unwrap()
+    };
     for partition in 0..100 {
         let log = open(partition);
         for _ in 0..3 {
             let mut batch = records::BatchBuilder::new(records::Codec::None);
-            batch.push(records::Timestamp(sim.env().clock.wall_ms()), Some(b"k"), Some(b"v"), &[]);
+            batch.push(
+                records::Timestamp(sim.env().clock.wall_ms()),
+                Some(b"k"),
+                Some(b"v"),
+                &[],
+            );
             let bytes = batch.build().unwrap();
             log.append_as_leader(&bytes, records::LeaderEpoch(0), crate::AppendOrigin::Client)
                 .unwrap();
@@ -303,8 +379,15 @@ fn the_directory_of_an_interrupted_deletion_is_reported() {
         let sim = Sim::new(1);
         let dir = open(&sim).unwrap();
         let id = Uuid::from_u128(9);
-        append(&sim, &dir.open_log("gone", 0, id, LogConfig::default()).unwrap());
-        append(&sim, &dir.open_log("kept", 0, Uuid::from_u128(7), LogConfig::default()).unwrap());
+        append(
+            &sim,
+            &dir.open_log("gone", 0, id, LogConfig::default()).unwrap(),
+        );
+        append(
+            &sim,
+            &dir.open_log("kept", 0, Uuid::from_u128(7), LogConfig::default())
+                .unwrap(),
+        );
         dir.commit_journal().unwrap();
         sim.disk.stop_at(changes);
 
@@ -314,8 +397,11 @@ fn the_directory_of_an_interrupted_deletion_is_reported() {
         let dir = open(&sim).unwrap();
         let partition = Path::new(DATA).join("gone-0");
         let left = dir.find_orphaned_dirs(|id| id == Uuid::from_u128(7));
-        let expected: &[PathBuf] =
-            if sim.disk.exists(&partition) { std::slice::from_ref(&partition) } else { &[] };
+        let expected: &[PathBuf] = if sim.disk.exists(&partition) {
+            std::slice::from_ref(&partition)
+        } else {
+            &[]
+        };
         assert_eq!(left, expected, "stopped at {changes}");
 
         reported += expected.len();
@@ -334,7 +420,10 @@ fn a_closed_log_directory_opens_no_logs() {
     let sim = Sim::new(1);
     let dir = open(&sim).unwrap();
     let id = Uuid::from_u128(9);
-    append(&sim, &dir.open_log("t", 0, id, LogConfig::default()).unwrap());
+    append(
+        &sim,
+        &dir.open_log("t", 0, id, LogConfig::default()).unwrap(),
+    );
     dir.close().unwrap();
     let again = dir.open_log("t", 0, id, LogConfig::default());
     assert!(matches!(again, Err(LogError::Closed)), "{again:?}");
@@ -352,7 +441,11 @@ fn the_maximum_number_of_open_logs_can_be_synced_and_closed() {
     for close in [false, true] {
         for partition in 0..100 {
             let id = Uuid::from_u128(9);
-            append(&sim, &dir.open_log("t", partition, id, LogConfig::default()).unwrap());
+            append(
+                &sim,
+                &dir.open_log("t", partition, id, LogConfig::default())
+                    .unwrap(),
+            );
         }
         if close { dir.close() } else { dir.checkpoint() }.unwrap();
     }
@@ -362,7 +455,8 @@ fn the_maximum_number_of_open_logs_can_be_synced_and_closed() {
 fn a_damaged_catalogue_is_not_taken_for_an_empty_one() {
     let sim = Sim::new(1);
     let dir = open(&sim).unwrap();
-    dir.open_log("t", 0, Uuid::from_u128(9), LogConfig::default()).unwrap();
+    dir.open_log("t", 0, Uuid::from_u128(9), LogConfig::default())
+        .unwrap();
     dir.checkpoint().unwrap();
     drop(dir);
     assert!(sim.disk.flip_bit(&Path::new(DATA).join(CATALOGUE), 30, 3));
@@ -377,7 +471,11 @@ fn damaged_files_do_not_cause_panics() {
     let sim = Sim::new(1);
     let dir = open(&sim).unwrap();
     let id = Uuid::from_u128(9);
-    let config = LogConfig { segment_bytes: 600, index_interval_bytes: 64, ..LogConfig::default() };
+    let config = LogConfig {
+        segment_bytes: 600,
+        index_interval_bytes: 64,
+        ..LogConfig::default()
+    };
     let log = dir.open_log("t", 0, id, config.clone()).unwrap();
 
     for n in 0..20 {
@@ -386,10 +484,19 @@ fn damaged_files_do_not_cause_panics() {
             records::ProducerEpoch(0),
             n,
         );
-        builder.push(records::Timestamp(sim.env().clock.wall_ms()), None, Some(b"value"), &[]);
+        builder.push(
+            records::Timestamp(sim.env().clock.wall_ms()),
+            None,
+            Some(b"value"),
+            &[],
+        );
         let bytes = builder.build().unwrap();
-        log.append_as_leader(&bytes, records::LeaderEpoch(n / 7), crate::AppendOrigin::Client)
-            .unwrap();
+        log.append_as_leader(
+            &bytes,
+            records::LeaderEpoch(n / 7),
+            crate::AppendOrigin::Client,
+        )
+        .unwrap();
     }
 
     dir.checkpoint().unwrap();
@@ -402,15 +509,25 @@ fn damaged_files_do_not_cause_panics() {
     let mut refused = 0;
     for round in 0..3_000_u64 {
         let base = if round % 2 == 0 { &clean } else { &unclean };
-        let sim = Sim { disk: Arc::new(base.duplicate()), ..Sim::new(round) };
+        let sim = Sim {
+            disk: Arc::new(base.duplicate()),
+            ..Sim::new(round)
+        };
         let env = sim.env();
         let names = env.disk.read_dir(&partition).unwrap();
         for _ in 0..=env.random.next_u64() % 3 {
             let which = usize::try_from(env.random.next_u64()).unwrap() % names.len();
             let file = partition.join(&names[which].name);
-            let len = env.disk.open(&file, OpenMode::Read).unwrap().len().unwrap().max(1);
+            let len = env
+                .disk
+                .open(&file, OpenMode::Read)
+                .unwrap()
+                .len()
+                .unwrap()
+                .max(1);
             let at = env.random.next_u64() % len;
-            sim.disk.flip_bit(&file, at, u32::try_from(env.random.next_u64() % 8).unwrap());
+            sim.disk
+                .flip_bit(&file, at, u32::try_from(env.random.next_u64() % 8).unwrap());
             if let Ok(dump) = crate::dump::open(&*env.disk, &file) {
                 assert!(dump.count() < 1_000);
             }
@@ -431,7 +548,10 @@ fn damaged_files_do_not_cause_panics() {
             Err(_) => refused += 1,
         }
     }
-    assert!(opened > 100 && refused > 100, "{opened} opened, {refused} refused");
+    assert!(
+        opened > 100 && refused > 100,
+        "{opened} opened, {refused} refused"
+    );
 }
 
 #[test]
@@ -441,7 +561,9 @@ fn closing_writes_indexes_only_for_logs_with_records() {
     let count = 100;
     let id = Uuid::from_u128(9);
     for partition in 0..count {
-        let log = dir.open_log("t", partition, id, LogConfig::default()).unwrap();
+        let log = dir
+            .open_log("t", partition, id, LogConfig::default())
+            .unwrap();
         if partition % 2 == 0 {
             let mut builder = records::BatchBuilder::new(records::Codec::None);
             builder.push(records::Timestamp(1), None, Some(b"v"), &[]);
@@ -458,11 +580,20 @@ fn closing_writes_indexes_only_for_logs_with_records() {
     assert!(dir.was_clean());
 
     for partition in 0..count {
-        let files = sim.disk.read_dir(&Path::new(DATA).join(format!("t-{partition}"))).unwrap();
+        let files = sim
+            .disk
+            .read_dir(&Path::new(DATA).join(format!("t-{partition}")))
+            .unwrap();
         let indexed = files.iter().any(|entry| entry.name.ends_with(".index"));
-        let log = dir.open_log("t", partition, id, LogConfig::default()).unwrap();
+        let log = dir
+            .open_log("t", partition, id, LogConfig::default())
+            .unwrap();
         let records = i64::from(partition % 2 == 0);
-        assert_eq!((log.log_end(), indexed), (Offset(records), records == 1), "{partition}");
+        assert_eq!(
+            (log.log_end(), indexed),
+            (Offset(records), records == 1),
+            "{partition}"
+        );
     }
 }
 
@@ -470,7 +601,9 @@ fn closing_writes_indexes_only_for_logs_with_records() {
 fn a_failed_write_behind_fences_the_log_directory() {
     let sim = Sim::new(1);
     let dir = open(&sim).unwrap();
-    let log = dir.open_log("t", 0, Uuid::from_u128(1), LogConfig::default()).unwrap();
+    let log = dir
+        .open_log("t", 0, Uuid::from_u128(1), LogConfig::default())
+        .unwrap();
     append(&sim, &log);
     dir.flush_page_cache().unwrap();
     append(&sim, &log);
@@ -521,12 +654,18 @@ fn opening_a_log_in_a_fenced_directory_changes_nothing() {
     let before = sim.disk.change_count();
     for partition in [0, 2] {
         let refused = log(&dir, partition);
-        assert!(matches!(refused, Err(LogError::Fenced { .. })), "{partition}: {refused:?}");
+        assert!(
+            matches!(refused, Err(LogError::Fenced { .. })),
+            "{partition}: {refused:?}"
+        );
     }
 
     let read = log(&dir, 1).unwrap();
     assert_eq!(read.log_end(), Offset(1));
-    read.read(Offset(0), Offset(1), 100).unwrap().load().unwrap();
+    read.read(Offset(0), Offset(1), 100)
+        .unwrap()
+        .load()
+        .unwrap();
     assert!(matches!(dir.checkpoint(), Err(LogError::Fenced { .. })));
     assert!(dir.close().is_err());
     assert_eq!(sim.disk.change_count(), before);

@@ -122,11 +122,14 @@ impl<'a> PartitionTransfer<'a> {
         let name = names::segment_file(segment.base_offset, names::LOG);
         let copied_len = self.copied_len_of(&name);
         let segment_len = u64::from(segment_end.size);
-        progress.bytes_copied.fetch_add(copied_len, Ordering::Relaxed);
+        progress
+            .bytes_copied
+            .fetch_add(copied_len, Ordering::Relaxed);
 
         if copied_len < segment_len {
             // Listed before the copy begins, so that a partial file is removed if the segment goes away.
-            self.copied_files.insert(name.clone(), (Arc::downgrade(segment), copied_len));
+            self.copied_files
+                .insert(name.clone(), (Arc::downgrade(segment), copied_len));
             self.copy_file(
                 &*segment.file(disk, &log.segment_cache)?,
                 &name,
@@ -139,10 +142,13 @@ impl<'a> PartitionTransfer<'a> {
                     throttle.continue_after(bytes)
                 },
             )?;
-            self.copied_files.insert(name, (Arc::downgrade(segment), segment_len));
+            self.copied_files
+                .insert(name, (Arc::downgrade(segment), segment_len));
         }
 
-        progress.copied_end.store(segment_end.next_offset.0, Ordering::Relaxed);
+        progress
+            .copied_end
+            .store(segment_end.next_offset.0, Ordering::Relaxed);
         // The indexes are final once a later record is synced.
         if segment_end.next_offset >= synced_end {
             return Ok(());
@@ -152,9 +158,13 @@ impl<'a> PartitionTransfer<'a> {
             if !self.copied_files.contains_key(&name)
                 && let Some((file, len)) = open_index(log, segment, extension)
             {
-                self.copied_files.insert(name.clone(), (Arc::downgrade(segment), 0));
-                self.copy_file(&*file, &name, 0, len, |bytes| throttle.continue_after(bytes))?;
-                self.copied_files.insert(name, (Arc::downgrade(segment), len));
+                self.copied_files
+                    .insert(name.clone(), (Arc::downgrade(segment), 0));
+                self.copy_file(&*file, &name, 0, len, |bytes| {
+                    throttle.continue_after(bytes)
+                })?;
+                self.copied_files
+                    .insert(name, (Arc::downgrade(segment), len));
             }
         }
         Ok(())
@@ -165,8 +175,9 @@ impl<'a> PartitionTransfer<'a> {
         let catalogue_entry = source.close_for_transfer(self.key, log)?;
         self.remove_outdated_copies(log)?;
         let disk = &*source.env.disk;
-        let entries =
-            disk.read_dir(&log.dir).map_err(|error| LogError::io(&log.dir, "list", error))?;
+        let entries = disk
+            .read_dir(&log.dir)
+            .map_err(|error| LogError::io(&log.dir, "list", error))?;
 
         for dir_entry in entries {
             // The target builds its own index of keys. Copying it would keep the partition closed for longer.
@@ -201,7 +212,9 @@ impl<'a> PartitionTransfer<'a> {
         let target = self.target;
         let disk = &*self.target.env.disk;
         let (topic_id, partition) = self.key;
-        let dir = target.path.join(names::partition_dir(self.topic, partition));
+        let dir = target
+            .path
+            .join(names::partition_dir(self.topic, partition));
         if disk.exists(&dir) {
             let stray_dir = target.rename_as_stray(&dir, self.key)?;
             tracing::warn!(
@@ -222,11 +235,13 @@ impl<'a> PartitionTransfer<'a> {
         }
 
         // Other partitions may still need the journal's entries.
-        let result = target.write_catalogue(next_sequence, JournalEntries::Retain).and_then(|()| {
-            disk.rename(&self.staging_dir, &dir)
-                .map_err(|error| LogError::io(&dir, "rename", error))?;
-            files::sync_dir(disk, &target.path)
-        });
+        let result = target
+            .write_catalogue(next_sequence, JournalEntries::Retain)
+            .and_then(|()| {
+                disk.rename(&self.staging_dir, &dir)
+                    .map_err(|error| LogError::io(&dir, "rename", error))?;
+                files::sync_dir(disk, &target.path)
+            });
         if result.is_err() {
             // If this fails too, the next start removes the copy.
             let _ = target.delete_partitions(self.topic, topic_id, &[partition]);
@@ -241,7 +256,10 @@ impl<'a> PartitionTransfer<'a> {
     /// Removes the copied files of segments that retention, truncation or compaction has since taken from the log.
     fn remove_outdated_copies(&mut self, log: &Log) -> Result<(), LogError> {
         for (name, (segment, len)) in std::mem::take(&mut self.copied_files) {
-            if segment.upgrade().is_some_and(|segment| log.has_segment(&segment)) {
+            if segment
+                .upgrade()
+                .is_some_and(|segment| log.has_segment(&segment))
+            {
                 self.copied_files.insert(name, (segment, len));
             } else {
                 files::remove(&*log.env.disk, &self.staging_dir.join(name))?;
@@ -261,20 +279,31 @@ impl<'a> PartitionTransfer<'a> {
     ) -> Result<(), LogError> {
         let path = self.staging_dir.join(name);
         let to_error = |error: io::Error| LogError::from_write(&path, "copy to", error);
-        let file = self.target.env.disk.open(&path, OpenMode::Create).map_err(to_error)?;
+        let file = self
+            .target
+            .env
+            .disk
+            .open(&path, OpenMode::Create)
+            .map_err(to_error)?;
         file.set_len(position).map_err(to_error)?;
 
         let mut buffer = Vec::new();
         while position < end_position {
             self.target.ensure_not_fenced()?;
             if self.target.is_full() {
-                return Err(LogError::Full { path, doing: "copy to" });
+                return Err(LogError::Full {
+                    path,
+                    doing: "copy to",
+                });
             }
 
             let len = STEP_BYTES.min(end_position - position);
             buffer.resize(usize::try_from(len).unwrap_or_default(), 0);
-            source.read_exact_at(&mut buffer, position).map_err(to_error)?;
-            file.write_all_at(&[IoSlice::new(&buffer)], position).map_err(to_error)?;
+            source
+                .read_exact_at(&mut buffer, position)
+                .map_err(to_error)?;
+            file.write_all_at(&[IoSlice::new(&buffer)], position)
+                .map_err(to_error)?;
             position += len;
             if position < end_position && (position / STEP_BYTES).is_multiple_of(STEPS_PER_SYNC) {
                 file.sync_data().map_err(to_error)?;
@@ -285,7 +314,10 @@ impl<'a> PartitionTransfer<'a> {
         }
 
         // The age of a segment without timestamps counts from this time.
-        source.modified_ms().and_then(|ms| file.set_modified_ms(ms)).map_err(to_error)?;
+        source
+            .modified_ms()
+            .and_then(|ms| file.set_modified_ms(ms))
+            .map_err(to_error)?;
         file.sync_data().map_err(to_error)
     }
 }
@@ -293,7 +325,9 @@ impl<'a> PartitionTransfer<'a> {
 impl Drop for PartitionTransfer<'_> {
     fn drop(&mut self) {
         if self.target.env.disk.exists(&self.staging_dir) {
-            self.target.deleted.add(std::mem::take(&mut self.staging_dir));
+            self.target
+                .deleted
+                .add(std::mem::take(&mut self.staging_dir));
         }
     }
 }
@@ -302,7 +336,11 @@ impl Drop for PartitionTransfer<'_> {
 fn open_index(log: &Log, segment: &Segment, extension: &str) -> Option<(Arc<dyn File>, u64)> {
     // Compaction publishes a segment before its indexes have their names.
     let _sync_guard = log.sync_lock.lock();
-    let file = log.env.disk.open(&segment.path_with_extension(extension), OpenMode::Read).ok()?;
+    let file = log
+        .env
+        .disk
+        .open(&segment.path_with_extension(extension), OpenMode::Read)
+        .ok()?;
     let len = file.len().ok()?;
     Some((file, len))
 }
@@ -320,7 +358,11 @@ impl LogDir {
             self.transition_ended.wait(&mut logs);
         }
         self.ensure_not_fenced()?;
-        let entry = logs.catalogue.get(key).filter(|entry| entry.clean_close.is_some()).cloned();
+        let entry = logs
+            .catalogue
+            .get(key)
+            .filter(|entry| entry.clean_close.is_some())
+            .cloned();
         entry.ok_or_else(|| LogError::io(&log.dir, "close", io::ErrorKind::ResourceBusy.into()))
     }
 }

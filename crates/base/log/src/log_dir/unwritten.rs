@@ -37,13 +37,20 @@ impl LogDir {
 
     /// Forgets partitions that were deleted.
     pub(super) fn forget_unwritten(&self, keys: &[TopicIdPartition]) {
-        self.unwritten.lock().partitions.retain(|key| !keys.contains(key));
+        self.unwritten
+            .lock()
+            .partitions
+            .retain(|key| !keys.contains(key));
     }
 
     /// Replays the write-ahead journal for the partitions whose records did not fit on the disk at startup, and removes from the set those that fit now. Does nothing unless the disk has more free space than after the last failed attempt.
     fn copy_from_journal(&self, unwritten: &mut UnwrittenPartitions) -> Result<(), LogError> {
-        let free_bytes =
-            || self.env.disk.space(&self.path).map_or(u64::MAX, |space| space.available);
+        let free_bytes = || {
+            self.env
+                .disk
+                .space(&self.path)
+                .map_or(u64::MAX, |space| space.available)
+        };
         let count_before = unwritten.partitions.len();
         if count_before == 0 || free_bytes() <= unwritten.free_bytes_at_failure {
             return Ok(());
@@ -51,13 +58,18 @@ impl LogDir {
 
         self.ensure_not_fenced()?;
         let catalogue = self.logs.lock().catalogue.clone();
-        let result = self.journal.replay_unwritten(&self.path, catalogue, &unwritten.partitions);
+        let result = self
+            .journal
+            .replay_unwritten(&self.path, catalogue, &unwritten.partitions);
         unwritten.partitions = match result {
             Err(error) if error.is_transient() => return Err(error),
             result => self.journal.fence_dir_on_error(result)?,
         };
-        unwritten.free_bytes_at_failure =
-            if unwritten.partitions.is_empty() { 0 } else { free_bytes() };
+        unwritten.free_bytes_at_failure = if unwritten.partitions.is_empty() {
+            0
+        } else {
+            free_bytes()
+        };
 
         if unwritten.partitions.len() < count_before {
             tracing::info!(

@@ -62,8 +62,9 @@ impl HighWatermarks {
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<HighWatermarks> {
         let (checksummed_bytes, crc) = bytes.split_last_chunk()?;
-        let (broker_epoch, entries) =
-            checksummed_bytes.strip_prefix(&MAGIC)?.split_first_chunk()?;
+        let (broker_epoch, entries) = checksummed_bytes
+            .strip_prefix(&MAGIC)?
+            .split_first_chunk()?;
         let (entries, rest) = entries.as_chunks::<ENTRY_BYTES>();
         if crc32c(checksummed_bytes).to_be_bytes() != *crc || !rest.is_empty() {
             return None;
@@ -73,7 +74,10 @@ impl HighWatermarks {
             let (topic_id, rest) = entry.split_first_chunk()?;
             let (partition, offset) = rest.split_first_chunk()?;
             let offset = Offset(i64::from_be_bytes(*offset.first_chunk()?));
-            Some(((Uuid::from_bytes(*topic_id), i32::from_be_bytes(*partition)), offset))
+            Some((
+                (Uuid::from_bytes(*topic_id), i32::from_be_bytes(*partition)),
+                offset,
+            ))
         };
         // A negative number stands for none.
         let broker_epoch =
@@ -91,15 +95,26 @@ mod tests {
 
     #[test]
     fn the_file_round_trips_and_any_damage_is_detected() {
-        let offsets = [((Uuid::from_u128(7), 3), Offset(99)), ((Uuid::max(), 0), Offset(1 << 40))];
-        let saved = HighWatermarks { broker_epoch: Some(12), offsets: offsets.into() };
+        let offsets = [
+            ((Uuid::from_u128(7), 3), Offset(99)),
+            ((Uuid::max(), 0), Offset(1 << 40)),
+        ];
+        let saved = HighWatermarks {
+            broker_epoch: Some(12),
+            offsets: offsets.into(),
+        };
         let file = saved.encode();
         assert_eq!(HighWatermarks::decode(&file), Some(saved));
         for bit in 0..file.len() * 8 {
             let mut flipped = file.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
             assert_eq!(HighWatermarks::decode(&flipped), None, "bit {bit}");
-            assert_eq!(HighWatermarks::decode(&file[..bit / 8]), None, "{} bytes", bit / 8);
+            assert_eq!(
+                HighWatermarks::decode(&file[..bit / 8]),
+                None,
+                "{} bytes",
+                bit / 8
+            );
         }
     }
 }

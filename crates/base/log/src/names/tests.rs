@@ -13,7 +13,12 @@ fn ids_have_the_same_text_as_in_kafka() {
         assert_eq!(format_id(Uuid::from_u128(bits)), text);
         assert_eq!(parse_id(text), Some(Uuid::from_u128(bits)));
     }
-    for bad in ["", "AAAAAAAAAAAAAAAAAAAAA", "AAAAAAAAAAAAAAAAAAAAAB", "AAAAAAAAAAAAAAAAAAAA=A"] {
+    for bad in [
+        "",
+        "AAAAAAAAAAAAAAAAAAAAA",
+        "AAAAAAAAAAAAAAAAAAAAAB",
+        "AAAAAAAAAAAAAAAAAAAA=A",
+    ] {
         assert_eq!(parse_id(bad), None, "{bad:?}");
     }
 }
@@ -21,12 +26,28 @@ fn ids_have_the_same_text_as_in_kafka() {
 #[test]
 fn names_round_trip() {
     assert_eq!(segment_file(Offset(42), LOG), "00000000000000000042.log");
-    assert_eq!(parse_segment_file("00000000000000000042.log"), Some((Offset(42), LOG)));
-    for bad in ["42.log", "00000000000000000042", "0000000000000000004x.log", EPOCHS] {
+    assert_eq!(
+        parse_segment_file("00000000000000000042.log"),
+        Some((Offset(42), LOG))
+    );
+    for bad in [
+        "42.log",
+        "00000000000000000042",
+        "0000000000000000004x.log",
+        EPOCHS,
+    ] {
         assert_eq!(parse_segment_file(bad), None, "{bad}");
     }
     assert_eq!(parse_partition_dir("a-b-3"), Some(("a-b", 3)));
-    for bad in ["a", "-3", "a-", "a-03", "a--1-delete", "a-0.6f-delete", "a-99999999999"] {
+    for bad in [
+        "a",
+        "-3",
+        "a-",
+        "a-03",
+        "a--1-delete",
+        "a-0.6f-delete",
+        "a-99999999999",
+    ] {
         assert_eq!(parse_partition_dir(bad), None, "{bad}");
     }
 }

@@ -30,7 +30,10 @@ impl Log {
         }
 
         let mut builder = BatchBuilder::new(Codec::None).base_offset(start - 1);
-        builder.push(Timestamp(0), None, Some(&producers.encode()), &[]).build().ok()
+        builder
+            .push(Timestamp(0), None, Some(&producers.encode()), &[])
+            .build()
+            .ok()
     }
 
     /// Adopts the producer state that the leader sent for the records before the log start ([`Log::encode_producers_below`]), and saves it as a snapshot. Does nothing unless the log has neither records nor producers, and `batches` hold such a state.
@@ -52,14 +55,18 @@ impl Log {
         producers.invalidate_verifications();
         writer.producers = producers;
 
-        let path = self.dir.join(names::segment_file(log_start, names::SNAPSHOT));
+        let path = self
+            .dir
+            .join(names::segment_file(log_start, names::SNAPSHOT));
         files::replace(&*self.env.disk, &path, snapshot)
     }
 }
 
 /// Extracts the producer snapshot from the result of [`Log::encode_producers_below`]. `None` unless the first batch ends exactly at `start`.
 fn snapshot_in(batches: &[u8], start: Offset) -> Option<&[u8]> {
-    let batch = Batch::parse(batches).ok().filter(|batch| batch.header.next_offset() == start)?;
+    let batch = Batch::parse(batches)
+        .ok()
+        .filter(|batch| batch.header.next_offset() == start)?;
     batch.records(batch.record_section()).next()?.ok()?.value
 }
 
@@ -68,9 +75,16 @@ impl ProducerStates {
     fn copy_below(&self, start: Offset) -> ProducerStates {
         let mut retained = Vec::new();
         for (id, producer) in &self.by_id {
-            if producer.batches.front().is_some_and(|batch| batch.last_offset < start) {
-                let mut trimmed =
-                    ProducerState { coordinator_epoch: None, txn_start: None, ..producer.clone() };
+            if producer
+                .batches
+                .front()
+                .is_some_and(|batch| batch.last_offset < start)
+            {
+                let mut trimmed = ProducerState {
+                    coordinator_epoch: None,
+                    txn_start: None,
+                    ..producer.clone()
+                };
                 trimmed.batches.retain(|batch| batch.last_offset < start);
                 retained.push((*id, trimmed));
             }
@@ -79,6 +93,10 @@ impl ProducerStates {
         retained
             .sort_by_key(|(_, producer)| producer.batches.back().map(|batch| batch.last_offset));
         let by_id = retained.into_iter().rev().take(PRODUCERS_MAX).collect();
-        ProducerStates { by_id, era: self.era, ..ProducerStates::default() }
+        ProducerStates {
+            by_id,
+            era: self.era,
+            ..ProducerStates::default()
+        }
     }
 }

@@ -20,7 +20,9 @@ fn duplicates_of_the_last_five_batches_are_recognized() {
     for n in 0..7_i32 {
         let header = header(1, 0, n * 2, 2, i64::from(n) * 2);
         assert_eq!(
-            producers.check_batch(&header, AppendOrigin::Client).unwrap(),
+            producers
+                .check_batch(&header, AppendOrigin::Client)
+                .unwrap(),
             SequenceCheck::New,
             "batch {n}"
         );
@@ -38,8 +40,9 @@ fn duplicates_of_the_last_five_batches_are_recognized() {
     }
 
     for sequence in [2, 16, 13] {
-        let error =
-            producers.check_batch(&header(1, 0, sequence, 2, 0), AppendOrigin::Client).unwrap_err();
+        let error = producers
+            .check_batch(&header(1, 0, sequence, 2, 0), AppendOrigin::Client)
+            .unwrap_err();
         assert!(
             matches!(error, AppendError::OutOfOrderSequence { expected: 14, .. }),
             "sequence {sequence}: {error}"
@@ -52,16 +55,33 @@ fn a_new_epoch_fences_the_old_one_and_restarts_the_sequence() {
     let mut producers = ProducerStates::default();
     // The producer is unknown, so any sequence number is accepted.
     assert_eq!(
-        producers.check_batch(&header(1, 3, 77, 1, 0), AppendOrigin::Client).unwrap(),
+        producers
+            .check_batch(&header(1, 3, 77, 1, 0), AppendOrigin::Client)
+            .unwrap(),
         SequenceCheck::New
     );
     producers.apply_batch(&header(1, 3, 77, 1, 0), None, 0);
-    let fenced = producers.check_batch(&header(1, 2, 78, 1, 0), AppendOrigin::Client).unwrap_err();
-    assert!(matches!(fenced, AppendError::ProducerFenced { current: ProducerEpoch(3), .. }));
-    let gap = producers.check_batch(&header(1, 4, 5, 1, 0), AppendOrigin::Client).unwrap_err();
-    assert!(matches!(gap, AppendError::OutOfOrderSequence { expected: 0, .. }));
+    let fenced = producers
+        .check_batch(&header(1, 2, 78, 1, 0), AppendOrigin::Client)
+        .unwrap_err();
+    assert!(matches!(
+        fenced,
+        AppendError::ProducerFenced {
+            current: ProducerEpoch(3),
+            ..
+        }
+    ));
+    let gap = producers
+        .check_batch(&header(1, 4, 5, 1, 0), AppendOrigin::Client)
+        .unwrap_err();
+    assert!(matches!(
+        gap,
+        AppendError::OutOfOrderSequence { expected: 0, .. }
+    ));
     assert_eq!(
-        producers.check_batch(&header(1, 4, 0, 1, 0), AppendOrigin::Client).unwrap(),
+        producers
+            .check_batch(&header(1, 4, 0, 1, 0), AppendOrigin::Client)
+            .unwrap(),
         SequenceCheck::New
     );
 }
@@ -73,10 +93,19 @@ fn sequence_numbers_wrap_around() {
     assert_eq!(last.last_sequence(), 0);
     producers.apply_batch(&last, None, 0);
     assert_eq!(
-        producers.check_batch(&header(1, 0, 1, 1, 0), AppendOrigin::Client).unwrap(),
+        producers
+            .check_batch(&header(1, 0, 1, 1, 0), AppendOrigin::Client)
+            .unwrap(),
         SequenceCheck::New
     );
-    assert_eq!(producers.batches_of(ProducerId(1)).next().unwrap().first_offset(), Offset(0));
+    assert_eq!(
+        producers
+            .batches_of(ProducerId(1))
+            .next()
+            .unwrap()
+            .first_offset(),
+        Offset(0)
+    );
 }
 
 #[test]
@@ -85,7 +114,11 @@ fn silent_producers_expire() {
     producers.apply_batch(&header(1, 0, 0, 1, 0), None, 1_000);
     producers.apply_batch(&header(2, 0, 0, 1, 1), None, 5_000);
     producers.expire(6_000, 5_000);
-    let left: Vec<_> = producers.entries().iter().map(|entry| entry.producer_id.0).collect();
+    let left: Vec<_> = producers
+        .entries()
+        .iter()
+        .map(|entry| entry.producer_id.0)
+        .collect();
     assert_eq!(left, [2]);
 }
 
@@ -103,8 +136,14 @@ fn snapshots_round_trip_and_damaged_ones_are_refused() {
     for at in 0..file.len() {
         let mut bad = file.clone();
         bad[at] ^= 0x10;
-        assert!(ProducerStates::decode(&bad, 50).is_err(), "byte {at} flipped");
-        assert!(ProducerStates::decode(&file[..at], 50).is_err(), "cut at {at}");
+        assert!(
+            ProducerStates::decode(&bad, 50).is_err(),
+            "byte {at} flipped"
+        );
+        assert!(
+            ProducerStates::decode(&file[..at], 50).is_err(),
+            "cut at {at}"
+        );
     }
     assert_eq!(
         ProducerStates::decode(&ProducerStates::default().encode(), 0),
@@ -134,7 +173,10 @@ fn earlier_batches_need_a_last_one_and_valid_sequences() {
     let mut negative = file;
     negative[earlier_sequence..earlier_sequence + 4].copy_from_slice(&(-5_i32).to_be_bytes());
     for bad in [without_last, negative] {
-        assert_eq!(ProducerStates::decode(&sealed(bad), 50), Err(SnapshotError::TrailingBytes));
+        assert_eq!(
+            ProducerStates::decode(&sealed(bad), 50),
+            Err(SnapshotError::TrailingBytes)
+        );
     }
 }
 
@@ -154,10 +196,15 @@ fn the_newest_idempotency_keys_are_remembered_also_after_a_snapshot() {
     }
 
     let is_new = |id, sequence| {
-        producers.check_batch(&header(id, 0, sequence, 1, 0), AppendOrigin::Client).unwrap()
+        producers
+            .check_batch(&header(id, 0, sequence, 1, 0), AppendOrigin::Client)
+            .unwrap()
             == SequenceCheck::New
     };
-    assert_eq!([is_new(7, 0), is_new(id(2), 9), is_new(id(3), 9)], [false, true, false]);
+    assert_eq!(
+        [is_new(7, 0), is_new(id(2), 9), is_new(id(3), 9)],
+        [false, true, false]
+    );
 }
 
 #[test]
@@ -169,14 +216,27 @@ fn a_new_era_forgets_the_producers_of_another_cluster() {
         it.check_batch(&copied, AppendOrigin::Client).unwrap() == SequenceCheck::New
     };
     producers.enter_era(LeaderEpoch(5_000));
-    assert!(!is_new(&producers), "an election alone would lose a new producer's first batch");
+    assert!(
+        !is_new(&producers),
+        "an election alone would lose a new producer's first batch"
+    );
 
     let promoted = LeaderEpoch(5_000).first_of_next_era().unwrap();
     producers.enter_era(promoted);
     assert!(is_new(&producers));
 
-    producers.apply_batch(&BatchHeader { leader_epoch: promoted, ..copied }, None, 0);
+    producers.apply_batch(
+        &BatchHeader {
+            leader_epoch: promoted,
+            ..copied
+        },
+        None,
+        0,
+    );
     let mut loaded = ProducerStates::decode(&producers.encode(), 0).unwrap();
     loaded.enter_era(promoted);
-    assert!(!is_new(&loaded), "a snapshot keeps the era, so a restart forgets nobody");
+    assert!(
+        !is_new(&loaded),
+        "a snapshot keeps the era, so a restart forgets nobody"
+    );
 }

@@ -28,7 +28,11 @@ impl ProducerState {
     ) -> Result<(), AppendError> {
         let current_epoch = self.epoch;
         if epoch < current_epoch {
-            Err(AppendError::ProducerFenced { producer_id, epoch, current: current_epoch })
+            Err(AppendError::ProducerFenced {
+                producer_id,
+                epoch,
+                current: current_epoch,
+            })
         } else {
             Ok(())
         }
@@ -152,8 +156,12 @@ impl ProducerStates {
         marker: EndTxnMarker,
         transaction_version: i8,
     ) -> Result<SequenceCheck, AppendError> {
-        let Some(producer_id) = header.producer_id else { return Ok(SequenceCheck::New) };
-        let Some(producer) = self.by_id.get(&producer_id) else { return Ok(SequenceCheck::New) };
+        let Some(producer_id) = header.producer_id else {
+            return Ok(SequenceCheck::New);
+        };
+        let Some(producer) = self.by_id.get(&producer_id) else {
+            return Ok(SequenceCheck::New);
+        };
         let epoch = header.producer_epoch;
         let current_epoch = producer.epoch;
         producer.check_epoch(producer_id, epoch)?;
@@ -163,16 +171,22 @@ impl ProducerStates {
             // previous transaction.
             return match producer.txn_start {
                 None => Ok(SequenceCheck::DuplicateMarker),
-                Some(_) => {
-                    Err(AppendError::ProducerFenced { producer_id, epoch, current: current_epoch })
-                }
+                Some(_) => Err(AppendError::ProducerFenced {
+                    producer_id,
+                    epoch,
+                    current: current_epoch,
+                }),
             };
         }
 
         match producer.coordinator_epoch {
             Some(current_epoch) if marker.coordinator_epoch < current_epoch => {
                 let epoch = marker.coordinator_epoch;
-                Err(AppendError::CoordinatorFenced { producer_id, epoch, current: current_epoch })
+                Err(AppendError::CoordinatorFenced {
+                    producer_id,
+                    epoch,
+                    current: current_epoch,
+                })
             }
             _ => Ok(SequenceCheck::New),
         }

@@ -21,7 +21,10 @@ impl VerificationGuard {
     /// This verification, for a client with the given version of transactions.
     #[must_use]
     pub fn with_transaction_version(self, version: i8) -> VerificationGuard {
-        VerificationGuard { transaction_version: version, ..self }
+        VerificationGuard {
+            transaction_version: version,
+            ..self
+        }
     }
 
     /// Whether the transaction has an epoch of its own, so that its sequence numbers begin at 0.

@@ -38,14 +38,27 @@ fn ranges_stay_sorted_and_overlapping_ones_are_merged() {
     let mut known = Quarantine::default();
     assert!(known.add(&range(10, (0, 100), (10, 12))).is_some());
     assert!(known.add(&range(0, (100, 200), (3, 5))).is_some());
-    assert!(known.add(&range(0, (100, 200), (3, 5))).is_none(), "already known");
-    assert!(known.add(&range(0, (120, 180), (4, 5))).is_none(), "inside a known range");
+    assert!(
+        known.add(&range(0, (100, 200), (3, 5))).is_none(),
+        "already known"
+    );
+    assert!(
+        known.add(&range(0, (120, 180), (4, 5))).is_none(),
+        "inside a known range"
+    );
     assert_eq!(known.ranges().len(), 2);
     assert!(known.add(&range(0, (150, 300), (4, 7))).is_some());
-    assert!(known.add(&range(0, (300, 300), (9, 10))).is_some(), "missing records");
+    assert!(
+        known.add(&range(0, (300, 300), (9, 10))).is_some(),
+        "missing records"
+    );
 
     let offsets = |known: &Quarantine| -> Vec<(i64, i64)> {
-        known.ranges().iter().map(|range| (range.start_offset.0, range.end_offset.0)).collect()
+        known
+            .ranges()
+            .iter()
+            .map(|range| (range.start_offset.0, range.end_offset.0))
+            .collect()
     };
     assert_eq!(offsets(&known), [(3, 7), (9, 10), (10, 12)]);
 
@@ -57,12 +70,18 @@ fn ranges_stay_sorted_and_overlapping_ones_are_merged() {
         (12, None, None),
     ] {
         assert_eq!(
-            known.range_at(Offset(offset)).map(|range| range.end_offset.0),
+            known
+                .range_at(Offset(offset))
+                .map(|range| range.end_offset.0),
             range,
             "{offset}"
         );
         if range.is_none() {
-            assert_eq!(known.next_range_start(Offset(offset)).map(|next| next.0), next, "{offset}");
+            assert_eq!(
+                known.next_range_start(Offset(offset)).map(|next| next.0),
+                next,
+                "{offset}"
+            );
         }
     }
 }

@@ -9,7 +9,11 @@ const BATCHES: usize = 60;
 /// A log with several segments that have several index entries each, and with batches below and
 /// above the size of a page.
 fn bench() -> Bench {
-    let config = LogConfig { segment_bytes: 100_000, retention_ms: None, ..LogConfig::default() };
+    let config = LogConfig {
+        segment_bytes: 100_000,
+        retention_ms: None,
+        ..LogConfig::default()
+    };
     let bench = Bench::new(config);
     for index in 0..BATCHES {
         bench.append(&[&"x".repeat(if index % 3 == 0 { 20_000 } else { 500 })]);
@@ -23,7 +27,10 @@ fn offsets() -> impl Iterator<Item = Offset> {
 }
 
 fn in_memory(bench: &Bench, from: Offset, bytes_max: usize) -> Option<LogSlice> {
-    bench.log.try_read(from..Offset::MAX, (bytes_max, true), DiskWait::Never).unwrap()
+    bench
+        .log
+        .try_read(from..Offset::MAX, (bytes_max, true), DiskWait::Never)
+        .unwrap()
 }
 
 fn content(slice: &LogSlice) -> (Offset, Offset, bytes::Bytes) {
@@ -54,13 +61,21 @@ fn reads_from_memory_and_from_disk_return_the_same_batches() {
             let waited = bench.log.read(from, Offset::MAX, bytes_max).unwrap();
             let warm = in_memory(&bench, from, bytes_max);
             if let Some(cold) = cold {
-                assert_eq!(content(&cold), content(&waited), "from {from}, {bytes_max} bytes");
+                assert_eq!(
+                    content(&cold),
+                    content(&waited),
+                    "from {from}, {bytes_max} bytes"
+                );
             }
 
             // A read across several segments may fail, because only the index of the last one is
             // kept.
             if let Some(warm) = warm {
-                assert_eq!(content(&warm), content(&waited), "from {from}, {bytes_max} bytes");
+                assert_eq!(
+                    content(&warm),
+                    content(&waited),
+                    "from {from}, {bytes_max} bytes"
+                );
             } else {
                 assert!(waited.regions.len() > 1, "from {from}, {bytes_max} bytes");
             }

@@ -31,7 +31,10 @@ use crate::throttle::Unthrottled;
 impl LogRecovery<'_> {
     /// Loads the partition's list of damaged (quarantined) ranges. If the file is damaged itself, or is missing although the log is known to have damage, schedules a check of all records to rebuild it.
     pub(super) fn load_quarantine(&mut self, dir_entries: &[DirEntry]) -> Result<(), LogError> {
-        if !dir_entries.iter().any(|entry| entry.name == names::QUARANTINE) {
+        if !dir_entries
+            .iter()
+            .any(|entry| entry.name == names::QUARANTINE)
+        {
             if self.expects_quarantine {
                 self.ensure_not_fenced()?;
                 // Somebody has removed the file, or its last range was dropped since the catalogue was written.
@@ -102,8 +105,9 @@ impl LogRecovery<'_> {
         segment_files: &mut Vec<SegmentFile>,
         log_start: Offset,
     ) -> Result<(), LogError> {
-        let Some(first_segment) =
-            segment_files.first().filter(|first_segment| first_segment.base_offset > log_start)
+        let Some(first_segment) = segment_files
+            .first()
+            .filter(|first_segment| first_segment.base_offset > log_start)
         else {
             return Ok(());
         };
@@ -153,14 +157,22 @@ impl LogRecovery<'_> {
 
     /// Batches before this offset are trusted, and only their headers are read.
     pub(super) fn trusted_end(&self) -> Offset {
-        if self.is_clean { Offset::MAX } else { self.recovery_point }
+        if self.is_clean {
+            Offset::MAX
+        } else {
+            self.recovery_point
+        }
     }
 
     /// No durable batch extends beyond this offset.
     pub(super) fn durable_end_bound(&self) -> Offset {
         // A log that is opened on its own, without the stored offsets from a log directory, may end anywhere.
         let is_unknown = self.is_clean && self.durable_end == Offset::ZERO;
-        if is_unknown { Offset::MAX } else { self.durable_end }
+        if is_unknown {
+            Offset::MAX
+        } else {
+            self.durable_end
+        }
     }
 
     /// Verifies every batch of a segment during recovery, and quarantines the damage that begins below `retained_end`, so that it is skipped and not truncated. The records before that offset stay in the log, and so do the valid batches after a range that extends past it.
@@ -171,7 +183,10 @@ impl LogRecovery<'_> {
         retained_end: Offset,
     ) -> Result<(), LogError> {
         let to_error = |error| LogError::io(&segment_file.path, "read", error);
-        let file = self.disk().open(&segment_file.path, OpenMode::Read).map_err(to_error)?;
+        let file = self
+            .disk()
+            .open(&segment_file.path, OpenMode::Read)
+            .map_err(to_error)?;
         // The contents after `retained_end` are unknown.
         let exact_end = next_base_offset.or(self.is_clean.then(|| self.durable_end_bound()));
         let exact_end = exact_end.filter(|end| *end <= retained_end);
@@ -181,7 +196,11 @@ impl LogRecovery<'_> {
             size: segment_file.size,
             end_offset: exact_end.or(next_base_offset).unwrap_or(Offset::MAX),
             is_end_exact: exact_end.is_some(),
-            contiguous_from: if self.is_clean { Offset::MAX } else { retained_end },
+            contiguous_from: if self.is_clean {
+                Offset::MAX
+            } else {
+                retained_end
+            },
             epoch_for_offset: &|_| None,
         };
 
@@ -211,7 +230,10 @@ impl LogRecovery<'_> {
         segments: &[Arc<Segment>],
         path: &std::path::Path,
     ) -> Result<bool, LogError> {
-        let Some(segment) = segments.iter().find(|segment| segment.path().as_path() == path) else {
+        let Some(segment) = segments
+            .iter()
+            .find(|segment| segment.path().as_path() == path)
+        else {
             return Ok(false);
         };
         let segment_end = segment.end();
@@ -242,13 +264,20 @@ impl LogRecovery<'_> {
     ) {
         self.quarantine_part(
             base_offset,
-            DamagedPart { position, end_position: position, start_offset, end_offset, what },
+            DamagedPart {
+                position,
+                end_position: position,
+                start_offset,
+                end_offset,
+                what,
+            },
         );
     }
 
     fn quarantine_part(&mut self, base_offset: Offset, damaged_part: DamagedPart) {
         let damage = DamagedRange::from_part(damaged_part, base_offset, self.env.clock.wall_ms());
-        self.new_damage.extend(self.quarantine.add(&damage).cloned());
+        self.new_damage
+            .extend(self.quarantine.add(&damage).cloned());
     }
 
     /// Finishes the list of damaged (quarantined) ranges after recovery: drops the ranges whose records are no longer in the log, logs the new ones, and saves the list if it has changed.
@@ -259,8 +288,9 @@ impl LogRecovery<'_> {
         log_end: Offset,
     ) -> Result<(), LogError> {
         let has_dropped_ranges = self.quarantine.retain(|damage| {
-            let has_segment =
-                segments.iter().any(|segment| segment.base_offset == damage.segment_base_offset);
+            let has_segment = segments
+                .iter()
+                .any(|segment| segment.base_offset == damage.segment_base_offset);
             damage.start_offset < log_end && (damage.end_offset > log_start || has_segment)
         });
         for damage in &self.new_damage {

@@ -52,8 +52,9 @@ impl LogRecovery<'_> {
                 }
             }
             None => {
-                let file_bytes =
-                    has_file.then(|| self.disk().read(&path, SMALL_FILE_BYTES_MAX).ok()).flatten();
+                let file_bytes = has_file
+                    .then(|| self.disk().read(&path, SMALL_FILE_BYTES_MAX).ok())
+                    .flatten();
                 let file_epochs = file_bytes.and_then(|bytes| LeaderEpochCache::decode(&bytes));
                 let trusted_end = if self.is_clean {
                     log_end
@@ -89,17 +90,22 @@ impl LogRecovery<'_> {
             .map(|(_, start)| *start)
             .chain([offsets.start, offsets.end]);
         let boundary_offsets = starts.flat_map(|start| [start.max(offsets.start) - 1, start]);
-        boundary_offsets.filter(|offset| offsets.contains(offset)).all(|offset| {
-            let segment = segments.iter().find(|segment| segment.end().next_offset > offset);
-            let header =
-                segment.and_then(|segment| segment.header_at(self.disk(), &cache, offset).ok()?);
-            header.is_none_or(|header| {
-                let batch_offsets = [header.base_offset.max(offsets.start), header.last_offset()];
-                batch_offsets.iter().all(|end| {
-                    file_epochs.epoch_for_offset(*end) == known_epoch(header.leader_epoch)
+        boundary_offsets
+            .filter(|offset| offsets.contains(offset))
+            .all(|offset| {
+                let segment = segments
+                    .iter()
+                    .find(|segment| segment.end().next_offset > offset);
+                let header = segment
+                    .and_then(|segment| segment.header_at(self.disk(), &cache, offset).ok()?);
+                header.is_none_or(|header| {
+                    let batch_offsets =
+                        [header.base_offset.max(offsets.start), header.last_offset()];
+                    batch_offsets.iter().all(|end| {
+                        file_epochs.epoch_for_offset(*end) == known_epoch(header.leader_epoch)
+                    })
                 })
             })
-        })
     }
 
     /// Completes the `stored` leader epochs of a log that was not closed cleanly, from the batch headers after the offset up to which they are valid. If the last batch before the recovery point has the latest stored epoch, no epoch began in between, and those headers need not be read.
@@ -115,8 +121,10 @@ impl LogRecovery<'_> {
             let last_synced_offset = recovery_point.max(log_start.next()) - 1;
             let later_epochs =
                 self.scan_epochs_from(segments, last_synced_offset, LeaderEpochCache::default())?;
-            let epoch_at_recovery_point =
-                later_epochs.entries().first().filter(|(_, start)| *start < recovery_point);
+            let epoch_at_recovery_point = later_epochs
+                .entries()
+                .first()
+                .filter(|(_, start)| *start < recovery_point);
             if epoch_at_recovery_point.is_some_and(|(epoch, _)| stored.latest() == Some(*epoch)) {
                 return Ok(stored.extended_with(&later_epochs));
             }
@@ -148,7 +156,11 @@ impl LogRecovery<'_> {
             file_agrees &= file_epochs.epoch_for_offset(start) == Some(epoch);
             scanned_epochs.assign(epoch, start);
         })?;
-        Ok(if file_agrees { file_epochs } else { scanned_epochs })
+        Ok(if file_agrees {
+            file_epochs
+        } else {
+            scanned_epochs
+        })
     }
 
     /// Adds the leader epochs of all batches that end at or after the offset `from` to `epochs`.

@@ -174,7 +174,9 @@ impl LogRecovery<'_> {
         }
 
         let outdated: Vec<_> = outdated.into_iter().map(path).collect();
-        outdated.iter().try_for_each(|path| self.remove_file(path))?;
+        outdated
+            .iter()
+            .try_for_each(|path| self.remove_file(path))?;
         Ok(log_start > first_base_offset || matching.len() + outdated.len() > 0)
     }
 
@@ -186,7 +188,10 @@ impl LogRecovery<'_> {
 
     /// The position up to which the active segment has both index files and a snapshot.
     pub(super) fn indexed_and_snapshotted_position(&self, active_base_offset: Offset) -> u32 {
-        if self.snapshot_offset.is_some_and(|offset| offset > active_base_offset) {
+        if self
+            .snapshot_offset
+            .is_some_and(|offset| offset > active_base_offset)
+        {
             self.indexed_position
         } else {
             0

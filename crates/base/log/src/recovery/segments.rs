@@ -59,14 +59,20 @@ impl LogRecovery<'_> {
                 .map_err(to_error)?
                 .len()
                 .map_err(to_error)?;
-            let size = u32::try_from(len).ok().filter(|size| *size <= i32::MAX.unsigned_abs());
+            let size = u32::try_from(len)
+                .ok()
+                .filter(|size| *size <= i32::MAX.unsigned_abs());
             let size = size.ok_or_else(|| LogError::Damaged {
                 path: path.clone(),
                 position: len,
                 offset: base_offset,
                 what: "a segment holds at most 2 GiB".to_owned(),
             })?;
-            segment_files.push(SegmentFile { base_offset, path, size });
+            segment_files.push(SegmentFile {
+                base_offset,
+                path,
+                size,
+            });
         }
         Ok(segment_files)
     }
@@ -80,12 +86,17 @@ impl LogRecovery<'_> {
         segment_files: &[SegmentFile],
     ) -> Result<(), LogError> {
         let base_offset = self.recovery_point;
-        let begins_later_segment =
-            segment_files.iter().skip(1).any(|segment| segment.base_offset == base_offset);
-        let path = self.dir.join(names::segment_file(base_offset, names::SNAPSHOT));
+        let begins_later_segment = segment_files
+            .iter()
+            .skip(1)
+            .any(|segment| segment.base_offset == base_offset);
+        let path = self
+            .dir
+            .join(names::segment_file(base_offset, names::SNAPSHOT));
         if !self.is_clean && begins_later_segment && self.disk().exists(&path) {
             let file = self.disk().open(&path, OpenMode::Write);
-            self.small_files.push(file.map_err(|error| LogError::io(&path, "open", error))?);
+            self.small_files
+                .push(file.map_err(|error| LogError::io(&path, "open", error))?);
         }
         Ok(())
     }
@@ -98,11 +109,15 @@ impl LogRecovery<'_> {
         log_start: Offset,
     ) -> Result<(), LogError> {
         if !self.is_clean {
-            let path = self.dir.join(names::segment_file(base_offset, names::SNAPSHOT));
+            let path = self
+                .dir
+                .join(names::segment_file(base_offset, names::SNAPSHOT));
             let file = self.disk().open(&path, OpenMode::Write);
             let file = file.map_err(|error| LogError::io(&path, "open", error))?;
 
-            let sync_result = file.sync_data().map_err(|error| LogError::io(&path, "sync", error));
+            let sync_result = file
+                .sync_data()
+                .map_err(|error| LogError::io(&path, "sync", error));
             match sync_result.and_then(|()| files::sync_dir(self.disk(), self.dir)) {
                 Err(error) if error.is_transient() => return Err(error),
                 sync_result => journal_handle.journal.fence_dir_on_error(sync_result)?,
@@ -165,8 +180,13 @@ impl LogRecovery<'_> {
 
     /// Removes a segment's log file, indexes and producer snapshot.
     pub(super) fn remove_segment(&mut self, base_offset: Offset) -> Result<(), LogError> {
-        let extensions =
-            [names::LOG, names::INDEX, names::TIME_INDEX, names::TXN_INDEX, names::SNAPSHOT];
+        let extensions = [
+            names::LOG,
+            names::INDEX,
+            names::TIME_INDEX,
+            names::TXN_INDEX,
+            names::SNAPSHOT,
+        ];
         for extension in extensions {
             let path = self.dir.join(names::segment_file(base_offset, extension));
             self.remove_file(&path)?;
@@ -201,8 +221,10 @@ impl LogRecovery<'_> {
     ) -> Result<LoadedSegments, LogError> {
         let mut segments: Vec<Arc<Segment>> = Vec::with_capacity(segment_files.len().max(1));
         let mut last_file: Option<Arc<dyn File>> = None;
-        let base_offsets: Vec<Offset> =
-            segment_files.iter().map(|segment| segment.base_offset).collect();
+        let base_offsets: Vec<Offset> = segment_files
+            .iter()
+            .map(|segment| segment.base_offset)
+            .collect();
         for (index, segment) in segment_files.into_iter().enumerate() {
             if self.has_truncated {
                 self.discard_segment(&segment)?;
@@ -215,7 +237,10 @@ impl LogRecovery<'_> {
             {
                 // There is durable data after this segment, so its indexes were written and synced
                 // too.
-                let segment_end = SegmentEnd { size: segment.size, next_offset: end_offset };
+                let segment_end = SegmentEnd {
+                    size: segment.size,
+                    next_offset: end_offset,
+                };
                 let sealed = Segment::new_sealed(segment.path, segment.base_offset, segment_end);
                 sealed.set_damaged_regions(self.quarantine.damaged_regions(sealed.base_offset));
                 segments.push(Arc::new(sealed));
@@ -257,7 +282,8 @@ impl LogRecovery<'_> {
     fn seal_last_segment(&mut self, segments: &[Arc<Segment>]) {
         if let Some(last) = segments.last() {
             let index = last.seal();
-            self.pending_files.push(PendingFile::Indexes(last.clone(), index));
+            self.pending_files
+                .push(PendingFile::Indexes(last.clone(), index));
         }
     }
 
@@ -267,7 +293,9 @@ impl LogRecovery<'_> {
         mut segments: Vec<Arc<Segment>>,
         log_start: Offset,
     ) -> Result<LoadedSegments, LogError> {
-        let base_offset = segments.last().map_or(log_start, |last| last.end().next_offset);
+        let base_offset = segments
+            .last()
+            .map_or(log_start, |last| last.end().next_offset);
         // Check this before creating the file, which the next start would take for the rest of the
         // log.
         self.check_log_end(base_offset)?;
@@ -280,7 +308,11 @@ impl LogRecovery<'_> {
             .open(&path, OpenMode::Create)
             .map_err(|error| LogError::from_write(&path, "create", error))?;
         self.names_changed = true;
-        segments.push(Arc::new(Segment::new_active(path, base_offset, file.clone())));
+        segments.push(Arc::new(Segment::new_active(
+            path,
+            base_offset,
+            file.clone(),
+        )));
         Ok((segments, file))
     }
 
@@ -291,6 +323,10 @@ impl LogRecovery<'_> {
             return Ok(());
         }
         let path = self.dir.to_owned();
-        Err(LogError::TailMissing { path, end, recovery_point: self.durable_end })
+        Err(LogError::TailMissing {
+            path,
+            end,
+            recovery_point: self.durable_end,
+        })
     }
 }

@@ -40,7 +40,9 @@ impl LogRecovery<'_> {
             names::file_offsets(&entries, names::SNAPSHOT).collect();
         let compacted_end = self.is_compacted.then_some(self.durable_end);
 
-        let mut replay_start = segments.first().map_or(Offset::ZERO, |segment| segment.base_offset);
+        let mut replay_start = segments
+            .first()
+            .map_or(Offset::ZERO, |segment| segment.base_offset);
         let mut producers = ProducerStates::default();
         let mut chosen_offset = None;
         while let Some(offset) = snapshot_offsets.pop() {
@@ -76,7 +78,11 @@ impl LogRecovery<'_> {
         self.replay_and_snapshot(segments, replay_start, &mut state, now_ms)?;
         let has_aborted =
             self.load_txn_indexes(&entries, segments, replay_start, &state.aborted)?;
-        let ProducerReplayState { mut producers, unstable, .. } = state;
+        let ProducerReplayState {
+            mut producers,
+            unstable,
+            ..
+        } = state;
         producers.expire(now_ms, self.producer_expiration_ms);
         producers.invalidate_verifications();
         Ok((producers, TransactionState::new(unstable, has_aborted)))
@@ -95,7 +101,10 @@ impl LogRecovery<'_> {
         let mut may_have_any = segments.len() > 1;
         for (index, segment) in segments.iter().enumerate() {
             let base_offset = segment.base_offset;
-            let SegmentEnd { size, next_offset: end_offset } = segment.end();
+            let SegmentEnd {
+                size,
+                next_offset: end_offset,
+            } = segment.end();
             let is_active = index + 1 == segments.len();
             let has_file = indexed_segments.contains(&base_offset);
             if has_file && end_offset <= replay_start && !is_active {
@@ -107,8 +116,9 @@ impl LogRecovery<'_> {
             let relies_on_file = has_file && base_offset < replay_start;
             // If the segment was larger, it was truncated since, perhaps by a version that does not know
             // the file.
-            let file_entries =
-                relies_on_file.then(|| read_txn_index_file(self.disk(), &path)).flatten();
+            let file_entries = relies_on_file
+                .then(|| read_txn_index_file(self.disk(), &path))
+                .flatten();
             let file_entries = file_entries
                 .filter(|(_, size_at_write)| *size_at_write <= size)
                 .map(|(entries, _)| entries);
@@ -140,7 +150,9 @@ impl LogRecovery<'_> {
                 Some(replay_start.min(end_offset)).filter(|end| !has_file && *end > base_offset);
             may_have_any |= !aborted.is_empty() || unindexed_end.is_some();
             let aborted = Arc::new(aborted);
-            segment.txn_index.set_in_memory(aborted.clone(), unindexed_end);
+            segment
+                .txn_index
+                .set_in_memory(aborted.clone(), unindexed_end);
 
             let needs_write =
                 !is_active || (relies_on_file && (is_file_outdated || file_entries.is_none()));
@@ -148,7 +160,8 @@ impl LogRecovery<'_> {
                 if !is_active {
                     segment.txn_index.set_in_file(&aborted);
                 }
-                self.pending_files.insert(0, PendingFile::TxnIndex(segment.clone(), aborted));
+                self.pending_files
+                    .insert(0, PendingFile::TxnIndex(segment.clone(), aborted));
             }
         }
         Ok(may_have_any)
@@ -165,11 +178,21 @@ impl LogRecovery<'_> {
         let cache = Mutex::new(SegmentCache::default());
         for segment in segments {
             if segment.base_offset > from {
-                self.pending_files
-                    .push(PendingFile::Snapshot(segment.base_offset, state.producers.encode()));
+                self.pending_files.push(PendingFile::Snapshot(
+                    segment.base_offset,
+                    state.producers.encode(),
+                ));
             }
             let segment = std::slice::from_ref(segment);
-            replay_producer_state(self.disk(), &cache, segment, from, Offset::MAX, state, now_ms)?;
+            replay_producer_state(
+                self.disk(),
+                &cache,
+                segment,
+                from,
+                Offset::MAX,
+                state,
+                now_ms,
+            )?;
         }
         Ok(())
     }

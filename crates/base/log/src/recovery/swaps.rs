@@ -20,7 +20,9 @@ impl LogRecovery<'_> {
         &mut self,
         entries: &[DirEntry],
     ) -> Result<Option<Offset>, LogError> {
-        let Some(start) = restart::find_unfinished_truncation(entries) else { return Ok(None) };
+        let Some(start) = restart::find_unfinished_truncation(entries) else {
+            return Ok(None);
+        };
         self.ensure_not_fenced()?;
         restart::finish_truncation(self.disk(), self.dir, self.journal, start)?;
 
@@ -41,8 +43,12 @@ impl LogRecovery<'_> {
             if !is_compaction_leftover(&entry.name) {
                 continue;
             }
-            let swap_file =
-                SwapFile::read(self.disk(), self.dir, &entry.name, self.index_interval_bytes)?;
+            let swap_file = SwapFile::read(
+                self.disk(),
+                self.dir,
+                &entry.name,
+                self.index_interval_bytes,
+            )?;
             match swap_file.filter(|_| entry.name.ends_with(names::SWAP)) {
                 Some(swap) => swaps.push(swap),
                 None => self.remove_file(&self.dir.join(&entry.name))?,

@@ -45,7 +45,9 @@ impl LogRecovery<'_> {
             .disk()
             .open(path, OpenMode::Write)
             .map_err(|error| LogError::io(path, "open", error))?;
-        let modified_ms = file.modified_ms().map_err(|error| LogError::io(path, "read", error))?;
+        let modified_ms = file
+            .modified_ms()
+            .map_err(|error| LogError::io(path, "read", error))?;
         let segment = Segment::new_active(path.clone(), segment_file.base_offset, file.clone());
         segment.set_damaged_regions(self.quarantine.damaged_regions(segment_file.base_offset));
         let index_interval_bytes = self.index_interval_bytes;
@@ -65,8 +67,9 @@ impl LogRecovery<'_> {
             }
 
             // A wrong base offset must not be mistaken for the end of the durable records.
-            let offset_limit =
-                next_base_offset.unwrap_or(Offset::MAX).min(self.durable_end_bound());
+            let offset_limit = next_base_offset
+                .unwrap_or(Offset::MAX)
+                .min(self.durable_end_bound());
             let next_batch = walk.next().and_then(|next_batch| match next_batch {
                 Some((position, header))
                     if header.base_offset < segment.end().next_offset
@@ -113,8 +116,10 @@ impl LogRecovery<'_> {
 
             match next_batch {
                 Ok(Some((_, batch))) => {
-                    segment
-                        .publish(&[BatchSummary::from_header(&batch.header)], index_interval_bytes);
+                    segment.publish(
+                        &[BatchSummary::from_header(&batch.header)],
+                        index_interval_bytes,
+                    );
                 }
                 Ok(None) => break,
                 Err(error @ WalkError::Io(_)) => {
@@ -199,10 +204,18 @@ impl LogRecovery<'_> {
             return;
         }
 
-        self.valid_index_checksum = if self.is_clean { self.stored_index_checksum } else { None };
+        self.valid_index_checksum = if self.is_clean {
+            self.stored_index_checksum
+        } else {
+            None
+        };
         if let Some(index) = SegmentIndex::decode(&offsets, &times, segment_file.size) {
             self.indexed_position = index.offsets.last().map_or(0, |last| last.position);
-            let trust = if matches_checksum { IndexTrust::Trusted } else { IndexTrust::Unverified };
+            let trust = if matches_checksum {
+                IndexTrust::Trusted
+            } else {
+                IndexTrust::Unverified
+            };
             resume_from_index(segment, file, index, trust, trusted_end, segment_file.size);
         }
     }

@@ -32,8 +32,14 @@ const KINDS: [(&str, usize, Flips); 12] = [
 ];
 
 /// What is not derived from the segments.
-const ORIGINALS: [&str; 6] =
-    [".log", ".journal", "partition.metadata", "meta.properties", ".lock", ".in-use"];
+const ORIGINALS: [&str; 6] = [
+    ".log",
+    ".journal",
+    "partition.metadata",
+    "meta.properties",
+    ".lock",
+    ".in-use",
+];
 
 /// What an operator may remove at once.
 const REMOVED_TOGETHER: [&[&str]; 3] = [
@@ -56,10 +62,20 @@ enum Harm {
 }
 
 fn harms(len: usize, entry: usize, flips: Flips) -> Vec<Harm> {
-    let cuts = (0..len).step_by(entry).chain(len.checked_sub(1)).map(Harm::CutTo);
-    let step = if flips == Flips::Every { 1 } else { len.div_ceil(3).max(1) };
+    let cuts = (0..len)
+        .step_by(entry)
+        .chain(len.checked_sub(1))
+        .map(Harm::CutTo);
+    let step = if flips == Flips::Every {
+        1
+    } else {
+        len.div_ceil(3).max(1)
+    };
     // The low bits turn a digit into another one.
-    let flips = (0..len).step_by(step).map(|byte| Harm::Flipped { byte, bit: byte % 3 });
+    let flips = (0..len).step_by(step).map(|byte| Harm::Flipped {
+        byte,
+        bit: byte % 3,
+    });
     cuts.chain(flips).chain([Harm::Removed]).collect()
 }
 
@@ -68,16 +84,25 @@ fn files(disk: &dyn Disk, dir: &Path) -> Vec<PathBuf> {
         true => files(disk, &dir.join(entry.name)),
         false => vec![dir.join(entry.name)],
     };
-    disk.read_dir(dir).unwrap().into_iter().flat_map(inside).collect()
+    disk.read_dir(dir)
+        .unwrap()
+        .into_iter()
+        .flat_map(inside)
+        .collect()
 }
 
 fn ends_with(path: &Path, endings: &[&str]) -> bool {
-    endings.iter().any(|ending| path.to_string_lossy().ends_with(ending))
+    endings
+        .iter()
+        .any(|ending| path.to_string_lossy().ends_with(ending))
 }
 
 /// What a copy of the folder shows after the harm.
 fn seen_after(folder: &Sim, paths: &[PathBuf], harm: Harm) -> Vec<String> {
-    let sim = Sim { disk: Arc::new(folder.disk.duplicate()), ..Sim::new(2) };
+    let sim = Sim {
+        disk: Arc::new(folder.disk.duplicate()),
+        ..Sim::new(2)
+    };
     let env = sim.env();
     for path in paths {
         let mut bytes = env.disk.read(path, u64::MAX).unwrap();
@@ -109,17 +134,27 @@ fn check(end: End) {
     let folder = folder::written(end);
     let files = files(&*folder.disk, Path::new(DATA));
     let named = |endings: &[&str]| -> Vec<PathBuf> {
-        files.iter().filter(|path| ends_with(path, endings)).cloned().collect()
+        files
+            .iter()
+            .filter(|path| ends_with(path, endings))
+            .cloned()
+            .collect()
     };
     let known = [&KINDS.map(|(ending, ..)| ending)[..], &ORIGINALS].concat();
     assert_eq!(named(&known), files, "a kind of file is not in the table");
 
-    let mut cases: Vec<_> = REMOVED_TOGETHER.iter().map(|it| (named(it), Harm::Removed)).collect();
+    let mut cases: Vec<_> = REMOVED_TOGETHER
+        .iter()
+        .map(|it| (named(it), Harm::Removed))
+        .collect();
     for (ending, entry, flips) in KINDS {
         let all = named(&[ending]);
         assert!(!all.is_empty(), "the folder has no {ending}");
         for path in &all {
-            let len = (&*folder.disk as &dyn Disk).read(path, u64::MAX).unwrap().len();
+            let len = (&*folder.disk as &dyn Disk)
+                .read(path, u64::MAX)
+                .unwrap()
+                .len();
             // One log is enough for the many flips in indexes.
             let is_more = ending.ends_with("index") && !path.starts_with("/data/events-0");
             let harms = harms(len, entry, if is_more { Flips::Some } else { flips });
@@ -133,7 +168,10 @@ fn check(end: End) {
     cases.extend((1..snapshots.len()).map(|from| (snapshots[from..].to_vec(), Harm::Removed)));
 
     let expected = seen_after(&folder, &[], Harm::Removed);
-    assert!(!expected.iter().any(|line| line.contains("Err(")), "{expected:#?}");
+    assert!(
+        !expected.iter().any(|line| line.contains("Err(")),
+        "{expected:#?}"
+    );
     let mut wrong = Vec::new();
     for (paths, harm) in &cases {
         let seen = seen_after(&folder, paths, *harm);
@@ -141,11 +179,18 @@ fn check(end: End) {
         {
             let first = paths[0].display();
             let count = paths.len();
-            wrong
-                .push(format!("{first} ({count} files) {harm:?}\n  {seen}\n  {expected} is right"));
+            wrong.push(format!(
+                "{first} ({count} files) {harm:?}\n  {seen}\n  {expected} is right"
+            ));
         }
     }
-    assert!(wrong.is_empty(), "{} of {} cases:\n{}", wrong.len(), cases.len(), wrong.join("\n"));
+    assert!(
+        wrong.is_empty(),
+        "{} of {} cases:\n{}",
+        wrong.len(),
+        cases.len(),
+        wrong.join("\n")
+    );
 }
 
 #[test]

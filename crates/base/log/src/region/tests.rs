@@ -23,24 +23,45 @@ fn filled() -> (Bench, usize) {
 
 fn fetch(bench: &Bench, from: i64) -> Result<LogSlice, ReadError> {
     let offsets = Offset(from)..Offset::MAX;
-    bench.log.try_read(offsets, (usize::MAX, true), DiskWait::Allowed).map(Option::unwrap)
+    bench
+        .log
+        .try_read(offsets, (usize::MAX, true), DiskWait::Allowed)
+        .map(Option::unwrap)
 }
 
 fn flip(bench: &Bench, position: usize) {
-    assert!(bench.sim.disk.flip_bit(Path::new(SEGMENT), position as u64, 0));
+    assert!(
+        bench
+            .sim
+            .disk
+            .flip_bit(Path::new(SEGMENT), position as u64, 0)
+    );
 }
 
 /// Loads the whole segment into the page cache, as another program would.
 fn cache_from_outside(bench: &Bench) {
-    let file = bench.sim.env().disk.open(Path::new(SEGMENT), OpenMode::Read).unwrap();
+    let file = bench
+        .sim
+        .env()
+        .disk
+        .open(Path::new(SEGMENT), OpenMode::Read)
+        .unwrap();
     let mut bytes = vec![0; usize::try_from(file.len().unwrap()).unwrap()];
     file.read_exact_at(&mut bytes, 0).unwrap();
 }
 
 fn expect_damage_only_at_two(bench: &Bench) {
-    assert_eq!(fetch(bench, 0).unwrap().next_offset, Offset(2), "the records before it are served");
+    assert_eq!(
+        fetch(bench, 0).unwrap().next_offset,
+        Offset(2),
+        "the records before it are served"
+    );
     assert!(fetch(bench, 2).unwrap_err().is_damage());
-    assert_eq!(fetch(bench, 3).unwrap().next_offset, Offset(8), "the records after it are served");
+    assert_eq!(
+        fetch(bench, 3).unwrap().next_offset,
+        Offset(8),
+        "the records after it are served"
+    );
 }
 
 #[test]
@@ -72,7 +93,9 @@ fn new_batches_that_another_reader_has_loaded_from_the_disk_are_verified() {
     let (bench, size) = filled();
     flip(&bench, 2 * size + 5_000);
     let segment = bench.log.segments.load()[0].clone();
-    let file = segment.file(&*bench.log.env.disk, &bench.log.segment_cache).unwrap();
+    let file = segment
+        .file(&*bench.log.env.disk, &bench.log.segment_cache)
+        .unwrap();
     file.read_exact_at(&mut vec![0; BATCHES * size], 0).unwrap();
     expect_damage_only_at_two(&bench);
 }

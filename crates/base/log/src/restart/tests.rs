@@ -7,17 +7,27 @@ use crate::testing::{Bench, TOPIC};
 use crate::{JournalConfig, LogConfig, LogDir};
 
 fn config() -> LogConfig {
-    LogConfig { segment_bytes: 200, ..LogConfig::default() }
+    LogConfig {
+        segment_bytes: 200,
+        ..LogConfig::default()
+    }
 }
 
 /// A log with records from offset 100 to 110, in segments of two records. Every other commit needs
 /// another file of the journal.
 fn bench() -> Bench {
     let sim = Sim::new(1);
-    let journal = JournalConfig { file_bytes: 8192, ..JournalConfig::default() };
+    let journal = JournalConfig {
+        file_bytes: 8192,
+        ..JournalConfig::default()
+    };
     let dir = LogDir::open_with(&sim.env(), Path::new("/data"), 1, None, journal).unwrap();
     let log = dir.open_log("t", 0, TOPIC, config()).unwrap();
-    let bench = Bench { sim, dir: Arc::new(dir), log };
+    let bench = Bench {
+        sim,
+        dir: Arc::new(dir),
+        log,
+    };
     bench.log.truncate_fully_and_start_at(Offset(100)).unwrap();
     for n in 100..110 {
         bench.copy(n, 3, &[&n.to_string()]).unwrap();
@@ -40,7 +50,10 @@ fn check_empty(bench: &Bench, at: Offset, story: &str) {
     let offsets = [log.log_start(), log.log_end(), log.durable_end()];
     assert_eq!(offsets, [at; 3], "{story}");
     assert_eq!(log.latest_epoch(), None, "{story}");
-    assert!(log.read(at, Offset::MAX, 100).unwrap().is_empty(), "{story}");
+    assert!(
+        log.read(at, Offset::MAX, 100).unwrap().is_empty(),
+        "{story}"
+    );
 }
 
 /// Starts before the log, at its start, at the base of a segment, inside one, at its end, after it.
@@ -51,14 +64,19 @@ fn a_restarted_log_is_empty_and_continues_at_its_start() {
     for start in STARTS {
         let mut bench = bench();
         let story = format!("restarted at {start}");
-        bench.log.truncate_fully_and_start_at(Offset(start)).unwrap();
+        bench
+            .log
+            .truncate_fully_and_start_at(Offset(start))
+            .unwrap();
         check_empty(&bench, Offset(start), &story);
         bench = crash(bench, CrashLoss::Everything);
         check_empty(&bench, Offset(start), &story);
 
         for round in 0..3 {
             // A lower epoch than before is fine, because the old records are gone.
-            bench.copy(start + round * 4, 1, &[&"v".repeat(90)]).unwrap();
+            bench
+                .copy(start + round * 4, 1, &[&"v".repeat(90)])
+                .unwrap();
             bench.log.commit().unwrap();
             bench = crash(bench, CrashLoss::Everything);
         }
@@ -71,7 +89,11 @@ fn a_restarted_log_is_empty_and_continues_at_its_start() {
 
 #[test]
 fn a_crash_leaves_the_old_log_or_the_empty_one() {
-    let losses = [CrashLoss::Nothing, CrashLoss::Everything, CrashLoss::Random(3)];
+    let losses = [
+        CrashLoss::Nothing,
+        CrashLoss::Everything,
+        CrashLoss::Random(3),
+    ];
     let old: Vec<String> = (100..110).map(|n| n.to_string()).collect();
     for start in [0, 105, 5000] {
         for loss in losses {
@@ -99,7 +121,10 @@ fn a_crash_leaves_the_old_log_or_the_empty_one() {
                     break;
                 }
             }
-            assert!(kept > 0 && emptied > 2, "{start} {loss:?}: {kept} {emptied}");
+            assert!(
+                kept > 0 && emptied > 2,
+                "{start} {loss:?}: {kept} {emptied}"
+            );
         }
     }
 }
@@ -116,7 +141,10 @@ fn lack_at(nth: u64, is_shifted: bool, crashes: bool, limit: fn(&Sim)) -> &'stat
     let sim = bench.sim.clone();
     match nth {
         0 => limit(&sim),
-        nth => sim.clone().disk.stall_sync(nth, Box::new(move |_| limit(&sim))),
+        nth => sim
+            .clone()
+            .disk
+            .stall_sync(nth, Box::new(move |_| limit(&sim))),
     }
 
     let restarted = bench.log.truncate_fully_and_start_at(Offset(50));
@@ -148,20 +176,31 @@ fn lack_at(nth: u64, is_shifted: bool, crashes: bool, limit: fn(&Sim)) -> &'stat
         assert_eq!(bench.values().len(), 10, "{story}");
         bench.copy(110, 3, &["110"]).unwrap();
         bench.log.commit().unwrap();
-        assert_eq!(crash(bench, CrashLoss::Everything).values().len(), 11, "{story}");
+        assert_eq!(
+            crash(bench, CrashLoss::Everything).values().len(),
+            11,
+            "{story}"
+        );
         "refused"
     }
 }
 
 #[test]
 fn without_resources_a_restart_is_refused_or_finished_later() {
-    let limits: [fn(&Sim); 2] = [|sim| sim.disk.limit_open_files(0), |sim| sim.disk.limit_space(0)];
+    let limits: [fn(&Sim); 2] = [
+        |sim| sim.disk.limit_open_files(0),
+        |sim| sim.disk.limit_space(0),
+    ];
     for limit in limits {
         let cases = (0..120).map(|case| (case / 4, case % 2 == 0, case % 4 < 2));
-        let outcomes: Vec<_> =
-            cases.map(|(nth, shifted, crashes)| lack_at(nth, shifted, crashes, limit)).collect();
+        let outcomes: Vec<_> = cases
+            .map(|(nth, shifted, crashes)| lack_at(nth, shifted, crashes, limit))
+            .collect();
         for expected in ["refused", "closed", "done"] {
-            assert!(outcomes.contains(&expected), "{expected} is missing: {outcomes:?}");
+            assert!(
+                outcomes.contains(&expected),
+                "{expected} is missing: {outcomes:?}"
+            );
         }
     }
 }
@@ -184,11 +223,17 @@ fn a_follower_that_begins_at_its_leaders_start_recognizes_earlier_batches() {
 
     let follower = Bench::new(config());
     follower.log.truncate_fully_and_start_at(Offset(2)).unwrap();
-    follower.log.inherit_producers(&leader.log.encode_producers_below(Offset(2)).unwrap()).unwrap();
+    follower
+        .log
+        .inherit_producers(&leader.log.encode_producers_below(Offset(2)).unwrap())
+        .unwrap();
     let follower = crash(follower, CrashLoss::Everything);
 
     let outcomes = batches.map(|batch| {
-        follower.produce(&batch).map(|info| (info.first_offset.0, info.is_duplicate)).unwrap()
+        follower
+            .produce(&batch)
+            .map(|info| (info.first_offset.0, info.is_duplicate))
+            .unwrap()
     });
     assert_eq!(outcomes, [(0, true), (1, true), (2, false)]);
 }
@@ -204,17 +249,30 @@ fn leader_with(batches: &[(records::ProducerId, records::LeaderEpoch)]) -> Bench
 }
 
 fn first_batch_of(bench: &Bench, producer: records::ProducerId) -> bytes::Bytes {
-    bench.builder(&["a", "b"]).producer(producer, records::ProducerEpoch(0), 0).build().unwrap()
+    bench
+        .builder(&["a", "b"])
+        .producer(producer, records::ProducerEpoch(0), 0)
+        .build()
+        .unwrap()
 }
 
 /// Whether a follower that has copied from `start` on takes a producer's first batch for a duplicate.
 fn heir_knows(leader: &Bench, start: Offset, producer: records::ProducerId) -> bool {
     let follower = Bench::new(config());
     follower.log.truncate_fully_and_start_at(start).unwrap();
-    follower.log.inherit_producers(&leader.log.encode_producers_below(start).unwrap()).unwrap();
+    follower
+        .log
+        .inherit_producers(&leader.log.encode_producers_below(start).unwrap())
+        .unwrap();
     while follower.log.log_end() < leader.log.log_end() {
-        let slice = leader.log.read(follower.log.log_end(), Offset::MAX, 1 << 20).unwrap();
-        follower.log.append_as_follower(&slice.load().unwrap()).unwrap();
+        let slice = leader
+            .log
+            .read(follower.log.log_end(), Offset::MAX, 1 << 20)
+            .unwrap();
+        follower
+            .log
+            .append_as_follower(&slice.load().unwrap())
+            .unwrap();
     }
 
     let epoch = leader.log.latest_epoch().unwrap();
@@ -242,7 +300,10 @@ fn a_new_follower_of_a_promoted_mirror_forgets_the_producers_of_the_source() {
         (records::ProducerId(8), promoted),
     ]);
     assert!(heir_knows(&leader, Offset(2), gateway));
-    assert!(!heir_knows(&leader, Offset(2), of_source), "a new producer's batch would be lost");
+    assert!(
+        !heir_knows(&leader, Offset(2), of_source),
+        "a new producer's batch would be lost"
+    );
 }
 
 #[test]
@@ -250,9 +311,15 @@ fn a_log_that_was_only_trimmed_keeps_its_own_producers() {
     let [leader, follower] =
         [7, 8].map(|id| leader_with(&[(records::ProducerId(id), records::LeaderEpoch(0))]));
     follower.log.advance_log_start(Offset(2)).unwrap();
-    follower.log.inherit_producers(&leader.log.encode_producers_below(Offset(2)).unwrap()).unwrap();
+    follower
+        .log
+        .inherit_producers(&leader.log.encode_producers_below(Offset(2)).unwrap())
+        .unwrap();
 
     assert!(
-        follower.produce(&first_batch_of(&follower, records::ProducerId(8))).unwrap().is_duplicate
+        follower
+            .produce(&first_batch_of(&follower, records::ProducerId(8)))
+            .unwrap()
+            .is_duplicate
     );
 }

@@ -17,13 +17,21 @@ const UNTIMED: [Timestamp; 2] = [Timestamp::NONE, Timestamp(-62_135_596_800_000)
 const HOUR: Duration = Duration::from_secs(3600);
 
 fn config() -> LogConfig {
-    LogConfig { retention_ms: Some(2 * 3_600_000), ..LogConfig::default() }
+    LogConfig {
+        retention_ms: Some(2 * 3_600_000),
+        ..LogConfig::default()
+    }
 }
 
 fn append(log: &Log, timestamp: Timestamp) {
     let mut batch = BatchBuilder::new(Codec::None);
     batch.push(timestamp, Some(b"key"), Some(b"value"), &[]);
-    log.append_as_leader(&batch.build().unwrap(), LeaderEpoch(0), AppendOrigin::Client).unwrap();
+    log.append_as_leader(
+        &batch.build().unwrap(),
+        LeaderEpoch(0),
+        AppendOrigin::Client,
+    )
+    .unwrap();
     log.commit().unwrap();
 }
 
@@ -94,8 +102,15 @@ fn a_log_that_rests_is_not_opened_for_them_before_that() {
 #[test]
 fn they_are_compacted_when_the_lag_is_over() {
     for timestamp in UNTIMED {
-        let cleanup = CleanupPolicy { delete: false, compact: true };
-        let config = LogConfig { cleanup, min_compaction_lag_ms: 3_600_000, ..config() };
+        let cleanup = CleanupPolicy {
+            delete: false,
+            compact: true,
+        };
+        let config = LogConfig {
+            cleanup,
+            min_compaction_lag_ms: 3_600_000,
+            ..config()
+        };
         let bench = Bench::new(config.clone());
         append(&bench.log, timestamp);
         append(&bench.log, timestamp);
@@ -108,8 +123,14 @@ fn they_are_compacted_when_the_lag_is_over() {
 
         bench.sim.clock.advance(2 * HOUR);
         assert!(dirty() > 0, "{timestamp}");
-        bench.log.set_config(LogConfig { max_compaction_lag_ms: 3_600_000, ..config });
-        assert!(bench.log.cleanable_range(Offset(2)).unwrap().is_overdue, "{timestamp}");
+        bench.log.set_config(LogConfig {
+            max_compaction_lag_ms: 3_600_000,
+            ..config
+        });
+        assert!(
+            bench.log.cleanable_range(Offset(2)).unwrap().is_overdue,
+            "{timestamp}"
+        );
     }
 }
 
@@ -120,8 +141,13 @@ fn a_copy_of_a_file_is_as_old_as_the_original() {
     bench.sim.clock.advance(3 * HOUR);
     let disk = bench.sim.env().disk;
     let copy = Path::new("/data/copy");
-    disk.copy(&bench.log.dir().join("00000000000000000000.log"), copy).unwrap();
-    let modified = disk.open(copy, env::disk::OpenMode::Read).unwrap().modified_ms().unwrap();
+    disk.copy(&bench.log.dir().join("00000000000000000000.log"), copy)
+        .unwrap();
+    let modified = disk
+        .open(copy, env::disk::OpenMode::Read)
+        .unwrap()
+        .modified_ms()
+        .unwrap();
     assert_eq!(bench.now().0 - modified, 3 * 3_600_000);
 }
 
@@ -132,7 +158,10 @@ fn a_quiet_log_is_rolled_for_an_overdue_compaction_however_recently_it_was_opene
     bench.sim.clock.advance(2 * HOUR);
     let bench = restarted(bench, End::Stop);
     for (hours, is_rolled) in [(3, false), (1, true)] {
-        let cleanup = CleanupPolicy { delete: false, compact: true };
+        let cleanup = CleanupPolicy {
+            delete: false,
+            compact: true,
+        };
         let lag = hours * 3_600_000;
         bench.log.set_config(LogConfig {
             cleanup,
@@ -153,11 +182,18 @@ fn the_newest_record_does_not_keep_a_trimmed_segment_for_ever() {
     let bench = Bench::new(LogConfig::default());
     for count in [1_500, 1] {
         (0..count).for_each(|_| append(&bench.log, bench.now()));
-        bench.log.advance_log_start(bench.log.log_end() - 1).unwrap();
+        bench
+            .log
+            .advance_log_start(bench.log.log_end() - 1)
+            .unwrap();
         assert!(bench.log.has_retention_work());
         bench.log.apply_retention().unwrap();
     }
-    assert!(bench.log.size_bytes() < 1_000, "{} bytes", bench.log.size_bytes());
+    assert!(
+        bench.log.size_bytes() < 1_000,
+        "{} bytes",
+        bench.log.size_bytes()
+    );
 }
 
 #[test]
@@ -167,15 +203,22 @@ fn a_record_that_arrives_during_retention_stays() {
         let log = &bench.log;
         bench.append(&["consumed"]);
         log.advance_log_start(log.log_end()).unwrap();
-        let deletable = log.find_deletable_prefix(&config(), log.log_end()).unwrap().unwrap();
+        let deletable = log
+            .find_deletable_prefix(&config(), log.log_end())
+            .unwrap()
+            .unwrap();
 
         bench.append(&["new"]);
         if is_rolled_meanwhile {
             log.roll(&mut log.writer.lock(), log.log_end()).unwrap();
         }
 
-        log.delete_segments(deletable.end_offset, &config(), &mut RetentionReport::default())
-            .unwrap();
+        log.delete_segments(
+            deletable.end_offset,
+            &config(),
+            &mut RetentionReport::default(),
+        )
+        .unwrap();
         assert_eq!(bench.values(), ["new"], "rolled: {is_rolled_meanwhile}");
     }
 }

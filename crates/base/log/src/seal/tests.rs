@@ -13,15 +13,29 @@ use crate::{
 };
 
 fn config() -> LogConfig {
-    LogConfig { cleanup: CleanupPolicy { delete: false, compact: true }, ..LogConfig::default() }
+    LogConfig {
+        cleanup: CleanupPolicy {
+            delete: false,
+            compact: true,
+        },
+        ..LogConfig::default()
+    }
 }
 
 /// Appends a record with a value of 100 bytes, and syncs it.
 fn put(bench: &Bench, key: usize) {
     let mut builder = BatchBuilder::new(Codec::None);
-    builder.push(bench.now(), Some(key.to_string().as_bytes()), Some(&[7; 100]), &[]);
+    builder.push(
+        bench.now(),
+        Some(key.to_string().as_bytes()),
+        Some(&[7; 100]),
+        &[],
+    );
     let bytes = builder.build().unwrap();
-    bench.log.append_as_leader(&bytes, LeaderEpoch(0), AppendOrigin::Coordinator).unwrap();
+    bench
+        .log
+        .append_as_leader(&bytes, LeaderEpoch(0), AppendOrigin::Coordinator)
+        .unwrap();
     bench.log.sync().unwrap();
 }
 
@@ -55,7 +69,12 @@ fn a_log_with_few_keys_stays_small() {
 
     assert!(largest < 2 * EARLY_ROLL_BYTES_MIN, "{largest} bytes");
     assert!(runs > 10, "{runs} runs");
-    let kept = bench.log.read(Offset(0), Offset::MAX, usize::MAX).unwrap().load().unwrap();
+    let kept = bench
+        .log
+        .read(Offset(0), Offset::MAX, usize::MAX)
+        .unwrap()
+        .load()
+        .unwrap();
     for key in 995..1000 {
         assert!(
             records::batches(&kept).any(|batch| batch.unwrap().header.base_offset == Offset(key))
@@ -65,7 +84,11 @@ fn a_log_with_few_keys_stays_small() {
     while clean(&cleaner, &bench.log, true) {}
     let before = bench.sim.disk.change_count();
     assert!(!clean(&cleaner, &bench.log, true));
-    assert_eq!(bench.sim.disk.change_count(), before, "an idle log is left alone");
+    assert_eq!(
+        bench.sim.disk.change_count(),
+        before,
+        "an idle log is left alone"
+    );
 }
 
 /// Rewriting must be worth it: the more data is kept, the more new data is needed.
@@ -93,7 +116,10 @@ fn a_log_with_many_keys_is_sealed_when_half_of_it_is_new() {
 
 #[test]
 fn other_logs_are_sealed_early_only_on_a_full_disk() {
-    let bench = Bench::new(LogConfig { min_cleanable_dirty_ratio: 0.9, ..config() });
+    let bench = Bench::new(LogConfig {
+        min_cleanable_dirty_ratio: 0.9,
+        ..config()
+    });
     let cleaner = Cleaner::open(&bench.sim.env(), &bench.dir);
     (0..100).for_each(|n| put(&bench, n % 5));
     assert!(bench.log.size_bytes() > 2 * EARLY_ROLL_BYTES_MIN);
@@ -138,7 +164,11 @@ fn delete(bench: &Bench, key: &[u8]) {
     tombstone.push(bench.now(), Some(key), None, &[]);
     bench
         .log
-        .append_as_leader(&tombstone.build().unwrap(), LeaderEpoch(0), AppendOrigin::Coordinator)
+        .append_as_leader(
+            &tombstone.build().unwrap(),
+            LeaderEpoch(0),
+            AppendOrigin::Coordinator,
+        )
         .unwrap();
     bench.log.sync().unwrap();
 }
@@ -146,11 +176,17 @@ fn delete(bench: &Bench, key: &[u8]) {
 /// The offsets that can be read after so many days, each with one round of the cleaner.
 fn offsets_after(days: usize, bench: &Bench, cleaner: &Cleaner) -> Vec<i64> {
     for _ in 0..days {
-        bench.sim.clock.advance(std::time::Duration::from_secs(86_401));
+        bench
+            .sim
+            .clock
+            .advance(std::time::Duration::from_secs(86_401));
         clean(cleaner, &bench.log, true);
     }
     let has_record = |offset: &i64| {
-        let Ok(read) = bench.log.read(Offset(*offset), Offset(offset + 1), usize::MAX) else {
+        let Ok(read) = bench
+            .log
+            .read(Offset(*offset), Offset(offset + 1), usize::MAX)
+        else {
             return false;
         };
         let bytes = read.load().unwrap();
@@ -169,13 +205,26 @@ fn a_value_in_a_damaged_segment_never_outlives_its_tombstone() {
     assert_eq!(offsets_after(2, &bench, &cleaner), [0, 1, 2]);
     delete(&bench, b"2");
 
-    let intact = bench.log.read(Offset(0), Offset(1), usize::MAX).unwrap().load().unwrap();
-    assert!(bench.sim.disk.flip_bit("/data/t-0/00000000000000000000.log".as_ref(), 100, 0));
+    let intact = bench
+        .log
+        .read(Offset(0), Offset(1), usize::MAX)
+        .unwrap()
+        .load()
+        .unwrap();
+    assert!(
+        bench
+            .sim
+            .disk
+            .flip_bit("/data/t-0/00000000000000000000.log".as_ref(), 100, 0)
+    );
     bench.log.scrub(&Unthrottled).unwrap();
     assert_eq!(offsets_after(4, &bench, &cleaner), [1, 2, 3]);
 
     let mut repair = crate::RangeRepair::new(bench.log.damaged_ranges().remove(0));
-    assert_eq!(bench.log.repair(&mut repair, &intact).unwrap(), crate::RepairOutcome::Complete);
+    assert_eq!(
+        bench.log.repair(&mut repair, &intact).unwrap(),
+        crate::RepairOutcome::Complete
+    );
     assert_eq!(offsets_after(1, &bench, &cleaner), [0, 1]);
 }
 

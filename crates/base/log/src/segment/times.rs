@@ -55,7 +55,9 @@ impl Segment {
         cache: &Mutex<SegmentCache>,
     ) -> Result<Timestamp, LogError> {
         let modified = self.file(disk, cache)?.modified_ms();
-        modified.map(Timestamp).map_err(|error| LogError::io(&self.path(), "read", error))
+        modified
+            .map(Timestamp)
+            .map_err(|error| LogError::io(&self.path(), "read", error))
     }
 
     /// The greatest timestamp of the segment, or `None` if no record has one. For a sealed segment, takes it from the time index once, and caches it. That file has no checksum, so if the batches contradict it, all of them are read.
@@ -78,13 +80,18 @@ impl Segment {
         let verified_max = self
             .confirms_time_entry(&*file, last_entry, next_offset, size)
             .and_then(|is_confirmed| {
-                if is_confirmed { Ok(indexed_max) } else { self.scan_max_timestamp(&*file, size) }
+                if is_confirmed {
+                    Ok(indexed_max)
+                } else {
+                    self.scan_max_timestamp(&*file, size)
+                }
             });
         let max = match verified_max.map_err(|error| self.to_log_error(error, self.base_offset)) {
             // The newest batch may be in a damaged range, which the check has skipped.
-            Ok(max) if self.has_damage() => {
-                indexed_max.into_iter().chain(max).max_by_key(|max| max.timestamp)
-            }
+            Ok(max) if self.has_damage() => indexed_max
+                .into_iter()
+                .chain(max)
+                .max_by_key(|max| max.timestamp),
             Ok(max) => max,
             // If the batches are damaged, trust the index. An error would keep the segment from ever expiring.
             Err(LogError::Damaged { .. }) => indexed_max,
@@ -102,8 +109,9 @@ impl Segment {
         end: Offset,
         size: u32,
     ) -> Result<bool, WalkError> {
-        let entry_offset =
-            self.base_offset.plus(entry.map_or(0, |entry| i64::from(entry.relative_offset)));
+        let entry_offset = self
+            .base_offset
+            .plus(entry.map_or(0, |entry| i64::from(entry.relative_offset)));
         let entry_timestamp = entry.map(|entry| entry.timestamp);
         let mut is_found = entry.is_none();
         let mut walk = self.headers_hinted(file, hint, 0, size);
@@ -130,7 +138,10 @@ impl Segment {
             if let Some(timestamp) = timestamp_of(&batch.header)
                 && max.is_none_or(|max| timestamp > max.timestamp)
             {
-                max = Some(MaxTimestamp { timestamp, offset: batch.header.last_offset() });
+                max = Some(MaxTimestamp {
+                    timestamp,
+                    offset: batch.header.last_offset(),
+                });
             }
         }
         Ok(max)
@@ -144,12 +155,20 @@ impl Segment {
         timestamp: Timestamp,
     ) -> Result<Offset, LogError> {
         let entry = self.with_index(disk, cache, |index| index.time_entry_before(timestamp))?;
-        let Some(entry) = entry else { return Ok(self.base_offset) };
+        let Some(entry) = entry else {
+            return Ok(self.base_offset);
+        };
         let entry_offset = self.base_offset.plus(i64::from(entry.relative_offset));
-        let is_confirmed = self.header_at(disk, cache, entry_offset)?.is_some_and(|header| {
-            header.max_timestamp == entry.timestamp && contains_offset(&header, entry_offset)
-        });
-        Ok(if is_confirmed { entry_offset } else { self.base_offset })
+        let is_confirmed = self
+            .header_at(disk, cache, entry_offset)?
+            .is_some_and(|header| {
+                header.max_timestamp == entry.timestamp && contains_offset(&header, entry_offset)
+            });
+        Ok(if is_confirmed {
+            entry_offset
+        } else {
+            self.base_offset
+        })
     }
 
     /// The header of the first batch whose last offset is not below `offset`.
@@ -175,7 +194,10 @@ impl Segment {
             index.floor_entry(to_relative_offset(self.base_offset, from))
         })?;
         let mut walk = self.headers_hinted(&*file, hint, 0, self.end().size);
-        while let Some((_, header)) = walk.next().map_err(|error| self.to_log_error(error, from))? {
+        while let Some((_, header)) = walk
+            .next()
+            .map_err(|error| self.to_log_error(error, from))?
+        {
             if header.last_offset() >= from && is_match(&header) {
                 return Ok(Some(header));
             }

@@ -90,8 +90,10 @@ impl WriteBackTracker {
 
     /// Decides which background tasks the growth of the write-ahead journal makes due. After each interval of growth, the log with the most unsynced bytes is written back (synced), or the whole page cache once enough bytes were scattered over many logs. A checkpoint is due when the journal is large for the number of open logs and the size of the catalogue file, which each checkpoint rewrites.
     fn due_tasks(&mut self, dir: &LogDir, usage: JournalUsage) -> BackgroundTasks {
-        let mut tasks =
-            BackgroundTasks { zero_fill: usage.needs_zero_fill, ..BackgroundTasks::default() };
+        let mut tasks = BackgroundTasks {
+            zero_fill: usage.needs_zero_fill,
+            ..BackgroundTasks::default()
+        };
         let checkpoint_bytes_min =
             limit_or_tiny(CHECKPOINT_AT_BYTES_MIN, WRITE_BACK_INTERVAL_BYTES);
         if usage.bytes_written - self.interval_start < WRITE_BACK_INTERVAL_BYTES
@@ -154,10 +156,18 @@ impl BackgroundWorker {
             return self.make_checkpoint(dir);
         }
 
-        let BackgroundTasks { zero_fill, write_back, flush_page_cache, checkpoint } =
-            tracker.due_tasks(dir, usage);
+        let BackgroundTasks {
+            zero_fill,
+            write_back,
+            flush_page_cache,
+            checkpoint,
+        } = tracker.due_tasks(dir, usage);
         let mut pending = self.pending.lock();
-        let PendingTasks { tasks, is_checkpointing, .. } = &mut *pending;
+        let PendingTasks {
+            tasks,
+            is_checkpointing,
+            ..
+        } = &mut *pending;
         tasks.zero_fill |= zero_fill;
         tasks.write_back = write_back.or(tasks.write_back.take());
         tasks.flush_page_cache |= flush_page_cache;
@@ -211,7 +221,9 @@ impl BackgroundWorker {
     /// Makes a checkpoint: syncs all logs and stores their recovery points, so that the journal's files can be reused. Logs the first of a series of failures as an error, and the success that ends it.
     pub fn make_checkpoint(&self, dir: &LogDir) {
         let result = dir.checkpoint();
-        let was_failing = self.is_checkpoint_failing.swap(result.is_err(), Ordering::AcqRel);
+        let was_failing = self
+            .is_checkpoint_failing
+            .swap(result.is_err(), Ordering::AcqRel);
         match result {
             Ok(()) => {
                 if was_failing {
@@ -243,8 +255,12 @@ mod tests {
     /// write-back, and the number of syncs of the file system.
     fn write(busy: usize, logs: i32, size: usize, total: usize) -> (Vec<u64>, usize) {
         let bench = Bench::new(LogConfig::default());
-        let open =
-            |partition| bench.dir.open_log("t", partition, TOPIC, LogConfig::default()).unwrap();
+        let open = |partition| {
+            bench
+                .dir
+                .open_log("t", partition, TOPIC, LogConfig::default())
+                .unwrap()
+        };
         let logs = Vec::from_iter((0..logs).map(open));
         let batch = bench.builder(&["a".repeat(size).as_str()]).build().unwrap();
 
@@ -260,7 +276,10 @@ mod tests {
             if let Some(log) = tasks.write_back.and_then(|log| log.upgrade()) {
                 pieces.push(log.journaled_bytes());
                 bench.dir.write_back(&log);
-                assert_eq!((log.synced_end(), log.journaled_bytes()), (log.log_end(), 0));
+                assert_eq!(
+                    (log.synced_end(), log.journaled_bytes()),
+                    (log.log_end(), 0)
+                );
             }
         }
         (pieces, whole)
@@ -271,18 +290,30 @@ mod tests {
         let (pieces, whole) = write(12, 12, 16_000, 8 << 20);
         assert_eq!(whole, 0, "the file system is not synced");
         assert!((25..=32).contains(&pieces.len()), "{pieces:?}");
-        assert!(pieces.iter().all(|bytes| *bytes < 2 * WRITE_BACK_INTERVAL_BYTES), "{pieces:?}");
+        assert!(
+            pieces
+                .iter()
+                .all(|bytes| *bytes < 2 * WRITE_BACK_INTERVAL_BYTES),
+            "{pieces:?}"
+        );
     }
 
     #[test]
     fn many_logs_with_little_in_each_are_synced_together() {
         assert_eq!(write(300, 300, 8_000, 6 << 20), (Vec::new(), 1));
-        assert_eq!(write(300, 300, 8_000, 25 << 20), (Vec::new(), 5), "also when each has grown");
+        assert_eq!(
+            write(300, 300, 8_000, 25 << 20),
+            (Vec::new(), 5),
+            "also when each has grown"
+        );
     }
 
     #[test]
     fn idle_logs_cause_no_sync_of_the_file_system() {
-        assert_eq!([1, 4].map(|busy| write(busy, 300, 16_000, 16 << 20).1), [0, 0]);
+        assert_eq!(
+            [1, 4].map(|busy| write(busy, 300, 16_000, 16 << 20).1),
+            [0, 0]
+        );
     }
 
     #[test]
@@ -292,7 +323,11 @@ mod tests {
             WriteBackTracker::default()
                 .due_tasks(
                     &bench.dir,
-                    JournalUsage { retained_bytes: held, bytes_written: 0, needs_zero_fill: false },
+                    JournalUsage {
+                        retained_bytes: held,
+                        bytes_written: 0,
+                        needs_zero_fill: false,
+                    },
                 )
                 .checkpoint
         };
@@ -302,7 +337,12 @@ mod tests {
         );
 
         (1..256).for_each(|partition| {
-            drop(bench.dir.open_log("t", partition, TOPIC, LogConfig::default()).unwrap());
+            drop(
+                bench
+                    .dir
+                    .open_log("t", partition, TOPIC, LogConfig::default())
+                    .unwrap(),
+            );
         });
         assert_eq!([64 << 20, 65 << 20].map(is_due), [false, true]);
     }

@@ -12,7 +12,10 @@ use crate::log::DurableListener;
 use crate::testing::{AtOnce, Bench, TOPIC};
 use crate::{JournalConfig, LogConfig};
 
-#[expect(dead_code, reason = "the crash tests, which own this file, use more of it")]
+#[expect(
+    dead_code,
+    reason = "the crash tests, which own this file, use more of it"
+)]
 #[path = "../../tests/common/errors.rs"]
 mod errors;
 
@@ -65,7 +68,10 @@ fn starved(limit: impl Fn(&SimDisk)) -> (Bench, Arc<Recorder>, Syncer) {
     let syncer = syncer(&bench);
     syncer.request_sync(&bench.log);
     while syncer.shared.blocked_syncs.lock().is_empty() {
-        assert!(!recorder.failed(), "told about a failure that does not last");
+        assert!(
+            !recorder.failed(),
+            "told about a failure that does not last"
+        );
         std::thread::yield_now();
     }
     (bench, recorder, syncer)
@@ -90,9 +96,16 @@ fn a_full_disk_delays_only_syncs_that_lacked_room() {
     syncer.retry_blocked_syncs();
     let lacking = |lacks_space| {
         let starved = syncer.shared.blocked_syncs.lock();
-        starved.values().filter(|starved| starved.lacks_space == lacks_space).count()
+        starved
+            .values()
+            .filter(|starved| starved.lacks_space == lacks_space)
+            .count()
     };
-    assert_eq!((lacking(true), lacking(false)), (1, 0), "tried although there is no room");
+    assert_eq!(
+        (lacking(true), lacking(false)),
+        (1, 0),
+        "tried although there is no room"
+    );
 
     // There is room for this sync, but not for producers.
     bench.sim.disk.limit_space(1 << 20);
@@ -134,18 +147,34 @@ fn a_log_that_keeps_failing_is_listed_once() {
 fn a_log_that_is_already_durable_learns_so_on_a_full_disk() {
     let sim = Sim::new(1);
     // The next entry needs another file.
-    let journal = JournalConfig { file_bytes: 4096, ..JournalConfig::default() };
+    let journal = JournalConfig {
+        file_bytes: 4096,
+        ..JournalConfig::default()
+    };
     let dir = LogDir::open_with(&sim.env(), Path::new("/data"), 1, None, journal).unwrap();
     let log = dir.open_log("t", 0, TOPIC, LogConfig::default()).unwrap();
-    let bench = Bench { sim, dir: Arc::new(dir), log };
+    let bench = Bench {
+        sim,
+        dir: Arc::new(dir),
+        log,
+    };
     let recorder = Recorder::of(&bench.log);
     bench.append(&["a"]);
     bench.dir.commit_journal().unwrap();
-    assert_eq!(bench.log.durable_end(), Offset(0), "the log does not know yet");
+    assert_eq!(
+        bench.log.durable_end(),
+        Offset(0),
+        "the log does not know yet"
+    );
 
-    let other = bench.dir.open_log("t", 1, TOPIC, LogConfig::default()).unwrap();
+    let other = bench
+        .dir
+        .open_log("t", 1, TOPIC, LogConfig::default())
+        .unwrap();
     let batch = bench.builder(&["b"]).build().unwrap();
-    other.append_as_leader(&batch, records::LeaderEpoch(0), crate::AppendOrigin::Client).unwrap();
+    other
+        .append_as_leader(&batch, records::LeaderEpoch(0), crate::AppendOrigin::Client)
+        .unwrap();
     seal(&other);
     bench.sim.disk.limit_space(0);
 
@@ -158,7 +187,11 @@ fn a_log_that_is_already_durable_learns_so_on_a_full_disk() {
 
     let starved = syncer.shared.blocked_syncs.lock();
     let waiting: Vec<&Path> = starved.values().map(|starved| starved.log.dir()).collect();
-    assert_eq!(waiting, [other.dir()], "only the other log has to wait for room");
+    assert_eq!(
+        waiting,
+        [other.dir()],
+        "only the other log has to wait for room"
+    );
 }
 
 /// Otherwise producers would wait forever for an answer.
@@ -183,7 +216,11 @@ fn a_syncer_does_not_start_without_all_its_threads() {
         });
         let error = without.unwrap_err();
         assert_eq!(error.name, name);
-        assert_eq!(ended.lock().len(), missing, "the threads that did start have ended");
+        assert_eq!(
+            ended.lock().len(),
+            missing,
+            "the threads that did start have ended"
+        );
     }
 }
 
@@ -191,13 +228,19 @@ fn a_syncer_does_not_start_without_all_its_threads() {
 #[test]
 fn many_segments_are_synced_at_the_same_time() {
     let bench = Bench::new(LogConfig::default());
-    let large = bench.builder(&["a".repeat(PARTITION_BYTES_MAX + 1).as_str()]).build().unwrap();
+    let large = bench
+        .builder(&["a".repeat(PARTITION_BYTES_MAX + 1).as_str()])
+        .build()
+        .unwrap();
     let syncer = syncer(&bench);
     bench.sim.disk.stall_syncs(true);
 
     let recorders: Vec<Arc<Recorder>> = (1..=i32::try_from(2 * SYNC_THREADS_MAX).unwrap())
         .map(|partition| {
-            let log = bench.dir.open_log("t", partition, TOPIC, LogConfig::default()).unwrap();
+            let log = bench
+                .dir
+                .open_log("t", partition, TOPIC, LogConfig::default())
+                .unwrap();
             let recorder = Recorder::of(&log);
             log.append_as_leader(&large, records::LeaderEpoch(0), crate::AppendOrigin::Client)
                 .unwrap();
@@ -210,8 +253,16 @@ fn many_segments_are_synced_at_the_same_time() {
     let helpers = syncer.shared.extra_threads.lock().len();
     bench.sim.disk.stall_syncs(false);
     syncer.stop();
-    assert_eq!(helpers, SYNC_THREADS_MAX - 1, "threads in addition to the first");
-    assert!(recorders.iter().all(|recorder| recorder.durable.load(Ordering::Acquire) == 1));
+    assert_eq!(
+        helpers,
+        SYNC_THREADS_MAX - 1,
+        "threads in addition to the first"
+    );
+    assert!(
+        recorders
+            .iter()
+            .all(|recorder| recorder.durable.load(Ordering::Acquire) == 1)
+    );
 }
 
 #[test]
@@ -259,5 +310,7 @@ fn a_stop_returns_after_the_committer_has_panicked() {
         syncer.stop();
         stopped.send(())
     });
-    has_stopped.recv_timeout(std::time::Duration::from_secs(30)).expect("the stop hangs");
+    has_stopped
+        .recv_timeout(std::time::Duration::from_secs(30))
+        .expect("the stop hangs");
 }

@@ -50,10 +50,23 @@ impl TxnIndexFile {
     /// Encodes a `.txnindex` file: Kafka's entries, followed by the segment's size and a checksum, which Kafka ignores.
     pub fn encode(entries: &[TxnIndexEntry], segment_size: u32) -> Vec<u8> {
         let mut file = Vec::with_capacity(entries.len() * ENTRY_LEN + TRAILER_LEN);
-        for TxnIndexEntry { transaction, last_stable_offset } in entries {
-            let AbortedTransaction { producer_id, first_offset, marker_offset } = transaction;
+        for TxnIndexEntry {
+            transaction,
+            last_stable_offset,
+        } in entries
+        {
+            let AbortedTransaction {
+                producer_id,
+                first_offset,
+                marker_offset,
+            } = transaction;
             file.extend_from_slice(&VERSION.to_be_bytes());
-            for field in [producer_id.0, first_offset.0, marker_offset.0, last_stable_offset.0] {
+            for field in [
+                producer_id.0,
+                first_offset.0,
+                marker_offset.0,
+                last_stable_offset.0,
+            ] {
                 file.extend_from_slice(&field.to_be_bytes());
             }
         }
@@ -86,7 +99,11 @@ impl TxnIndexFile {
         let mut entries: Vec<TxnIndexEntry> = Vec::with_capacity(chunks.len());
         for chunk in chunks {
             let entry = parse_entry(chunk).ok_or("an entry has an unknown version")?;
-            let AbortedTransaction { first_offset, marker_offset, .. } = entry.transaction;
+            let AbortedTransaction {
+                first_offset,
+                marker_offset,
+                ..
+            } = entry.transaction;
             let is_later = entries
                 .last()
                 .is_none_or(|previous| marker_offset > previous.transaction.marker_offset);
@@ -95,7 +112,10 @@ impl TxnIndexFile {
             }
             entries.push(entry);
         }
-        Ok(TxnIndexFile { entries, segment_size })
+        Ok(TxnIndexFile {
+            entries,
+            segment_size,
+        })
     }
 }
 
@@ -113,8 +133,10 @@ fn parse_entry(chunk: &[u8; ENTRY_LEN]) -> Option<TxnIndexEntry> {
         first_offset: offset(first_offset),
         marker_offset: offset(marker_offset),
     };
-    (i16::from_be_bytes(*version) == VERSION)
-        .then_some(TxnIndexEntry { transaction, last_stable_offset: offset(last_stable_offset) })
+    (i16::from_be_bytes(*version) == VERSION).then_some(TxnIndexEntry {
+        transaction,
+        last_stable_offset: offset(last_stable_offset),
+    })
 }
 
 /// Adds the aborted transactions in `entries` that have records in `from..to` to `aborted`. Returns whether the search is over, because an entry's last stable offset shows that no later entry can have any.
@@ -125,8 +147,10 @@ pub(crate) fn collect_aborted(
     aborted: &mut Vec<AbortedTransaction>,
 ) -> bool {
     let first_index = entries.partition_point(|entry| entry.transaction.marker_offset < from);
-    for TxnIndexEntry { transaction, last_stable_offset } in
-        entries.get(first_index..).unwrap_or_default()
+    for TxnIndexEntry {
+        transaction,
+        last_stable_offset,
+    } in entries.get(first_index..).unwrap_or_default()
     {
         if transaction.first_offset < to {
             aborted.push(*transaction);
@@ -160,7 +184,10 @@ enum ListLocation {
     /// The list of the active segment grows with it.
     InMemory(Arc<Vec<TxnIndexEntry>>),
     /// The list is in the file, and in memory while somebody uses it. `min_first_offset` is the lowest first offset in it, once that is known.
-    InFile { list: Weak<Vec<TxnIndexEntry>>, min_first_offset: Option<Offset> },
+    InFile {
+        list: Weak<Vec<TxnIndexEntry>>,
+        min_first_offset: Option<Offset>,
+    },
 }
 
 /// What is known of a segment's aborted transactions without reading a file.
@@ -191,28 +218,37 @@ impl TxnIndex {
     /// Keeps a list in memory. It lacks the markers before `unindexed_end`.
     pub fn set_in_memory(&self, list: Arc<Vec<TxnIndexEntry>>, unindexed_end: Option<Offset>) {
         let mut state = self.0.write();
-        state.location =
-            if list.is_empty() { ListLocation::Empty } else { ListLocation::InMemory(list) };
+        state.location = if list.is_empty() {
+            ListLocation::Empty
+        } else {
+            ListLocation::InMemory(list)
+        };
         state.unindexed_end = unindexed_end;
     }
 
     /// Records that the segment's complete `list` of aborted transactions is in its `.txnindex` file, or will be once the caller has written it. The list then stays in memory only while somebody uses it.
     pub fn set_in_file(&self, list: &Arc<Vec<TxnIndexEntry>>) {
-        let min_first_offset = list.iter().map(|entry| entry.transaction.first_offset).min();
+        let min_first_offset = list
+            .iter()
+            .map(|entry| entry.transaction.first_offset)
+            .min();
         let mut state = self.0.write();
         state.location = match min_first_offset {
             None => ListLocation::Empty,
-            min_first_offset => {
-                ListLocation::InFile { list: Arc::downgrade(list), min_first_offset }
-            }
+            min_first_offset => ListLocation::InFile {
+                list: Arc::downgrade(list),
+                min_first_offset,
+            },
         };
         state.unindexed_end = None;
     }
 
     /// There is a file, and nobody has read it yet.
     pub fn set_file_unread(&self) {
-        self.0.write().location =
-            ListLocation::InFile { list: Weak::new(), min_first_offset: None };
+        self.0.write().location = ListLocation::InFile {
+            list: Weak::new(),
+            min_first_offset: None,
+        };
     }
 
     /// The segment's aborted transactions that are only in memory, and the offset before which that list lacks markers, if any. The list is empty if they are in the `.txnindex` file.
@@ -240,15 +276,17 @@ impl TxnIndex {
                 CachedAborted::Unindexed(unindexed_end)
             }
             (ListLocation::Empty, _) => CachedAborted::NoneInRange,
-            (ListLocation::InFile { min_first_offset: Some(min_first_offset), .. }, _)
-                if *min_first_offset >= to =>
-            {
-                CachedAborted::NoneInRange
-            }
+            (
+                ListLocation::InFile {
+                    min_first_offset: Some(min_first_offset),
+                    ..
+                },
+                _,
+            ) if *min_first_offset >= to => CachedAborted::NoneInRange,
             (ListLocation::InMemory(list), _) => CachedAborted::List(list.clone()),
-            (ListLocation::InFile { list, .. }, _) => {
-                list.upgrade().map_or(CachedAborted::OnDisk, CachedAborted::List)
-            }
+            (ListLocation::InFile { list, .. }, _) => list
+                .upgrade()
+                .map_or(CachedAborted::OnDisk, CachedAborted::List),
         }
     }
 

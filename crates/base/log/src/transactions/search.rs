@@ -47,7 +47,11 @@ impl Log {
             // aborted transactions with it.
             let log_start = self.log_start();
             let log_end = self.log_end();
-            return Err(LogError::OutOfRange { offset: from, log_start, log_end });
+            return Err(LogError::OutOfRange {
+                offset: from,
+                log_start,
+                log_end,
+            });
         };
 
         let mut aborted = Vec::new();
@@ -157,8 +161,10 @@ impl Log {
             (segment.base_offset..segment_end.next_offset)
                 .contains(&entry.transaction.marker_offset)
         };
-        let file_content =
-            read_txn_index_file(&*self.env.disk, &segment.path_with_extension(names::TXN_INDEX));
+        let file_content = read_txn_index_file(
+            &*self.env.disk,
+            &segment.path_with_extension(names::TXN_INDEX),
+        );
         let Some((entries, _)) = file_content
             .filter(|(entries, size)| *size == segment_end.size && entries.iter().all(is_inside))
         else {
@@ -167,7 +173,9 @@ impl Log {
                 "the list of aborted transactions is damaged, has no checksum or does not match its \
                  segment; it is read from the records instead"
             );
-            segment.txn_index.set_in_memory(AbortedList::default(), Some(segment_end.next_offset));
+            segment
+                .txn_index
+                .set_in_memory(AbortedList::default(), Some(segment_end.next_offset));
             return None;
         };
 
@@ -208,7 +216,9 @@ impl Log {
 
     /// A segment's aborted transactions as far as they are known without reading batches, and the offset before which that list lacks markers, if any.
     pub(crate) fn known_aborted(&self, segment: &Segment) -> (AbortedList, Option<Offset>) {
-        let complete_list = match segment.txn_index.lookup_cached(segment.base_offset, Offset::MAX)
+        let complete_list = match segment
+            .txn_index
+            .lookup_cached(segment.base_offset, Offset::MAX)
         {
             CachedAborted::List(list) => Some(list),
             CachedAborted::OnDisk => self.read_txn_index(segment),
@@ -231,7 +241,12 @@ pub(crate) fn read_txn_index_file(
 /// The state of the producers at a segment's base offset.
 fn read_snapshot(disk: &dyn Disk, segment: &Segment) -> Option<ProducerStates> {
     ProducerStates::decode(
-        &disk.read(&segment.path_with_extension(names::SNAPSHOT), SNAPSHOT_BYTES_MAX).ok()?,
+        &disk
+            .read(
+                &segment.path_with_extension(names::SNAPSHOT),
+                SNAPSHOT_BYTES_MAX,
+            )
+            .ok()?,
         0,
     )
     .ok()
@@ -256,6 +271,8 @@ pub(crate) fn rebuild_aborted(
         latest_snapshot.unwrap_or_else(|| (first_segment.base_offset, ProducerStates::default()));
     let mut state = ProducerReplayState::starting_at(from, producers, from);
     replay_producer_state(disk, cache, segments, from, end, &mut state, 0)?;
-    state.aborted.retain(|entry| entry.transaction.marker_offset >= last_segment.base_offset);
+    state
+        .aborted
+        .retain(|entry| entry.transaction.marker_offset >= last_segment.base_offset);
     Ok(state.aborted)
 }

@@ -49,7 +49,8 @@ impl TransactionState {
         let mut unstable = self.unstable.lock();
         let result = update(&mut unstable);
         let first_unstable = unstable.first_unstable().unwrap_or(Offset::MAX);
-        self.first_unstable.store(first_unstable.0, Ordering::Release);
+        self.first_unstable
+            .store(first_unstable.0, Ordering::Release);
         result
     }
 

@@ -25,7 +25,13 @@ fn batch(producer: i64, epoch: i16, sequence: i32, is_transactional: bool) -> Ve
 fn marker(producer: i64, epoch: i16, committed: bool, version: i8) -> TransactionMarker {
     let producer_id = ProducerId(producer);
     let epoch = ProducerEpoch(epoch);
-    TransactionMarker { producer_id, epoch, committed, coordinator_epoch: 5, version }
+    TransactionMarker {
+        producer_id,
+        epoch,
+        committed,
+        coordinator_epoch: 5,
+        version,
+    }
 }
 
 /// One record of a transaction. The producer stays in epoch 0.
@@ -34,7 +40,8 @@ fn write(log: &Log, producer: i64, sequence: i32) {
 }
 
 fn end(log: &Log, producer: i64, committed: bool) {
-    log.append_marker(&marker(producer, 0, committed, 1), LeaderEpoch(0)).unwrap();
+    log.append_marker(&marker(producer, 0, committed, 1), LeaderEpoch(0))
+        .unwrap();
 }
 
 /// A word for the result of an append.
@@ -57,12 +64,18 @@ fn append(log: &Log, bytes: &[u8], origin: AppendOrigin) -> &'static str {
 /// The aborted transactions as (producer, first offset, marker).
 fn aborted(log: &Log, from: i64, to: i64) -> Vec<(i64, i64, i64)> {
     let found = log.aborted_transactions(Offset(from), Offset(to)).unwrap();
-    found.iter().map(|it| (it.producer_id.0, it.first_offset.0, it.marker_offset.0)).collect()
+    found
+        .iter()
+        .map(|it| (it.producer_id.0, it.first_offset.0, it.marker_offset.0))
+        .collect()
 }
 
 fn index_files(disk: &dyn Disk) -> Vec<String> {
     let names = disk.read_dir(Path::new("/data/t-0")).unwrap().into_iter();
-    names.map(|entry| entry.name).filter(|name| name.contains("txnindex")).collect()
+    names
+        .map(|entry| entry.name)
+        .filter(|name| name.contains("txnindex"))
+        .collect()
 }
 
 #[test]
@@ -70,26 +83,56 @@ fn only_a_verified_batch_begins_a_transaction() {
     let log = Bench::new(LogConfig::default()).log;
     let id = ProducerId(1);
     let epoch = ProducerEpoch(0);
-    assert_eq!(append(&log, &batch(1, 0, 0, true), AppendOrigin::Client), "invalid");
-    assert_eq!(append(&log, &batch(1, 0, 0, true), AppendOrigin::Coordinator), "invalid");
+    assert_eq!(
+        append(&log, &batch(1, 0, 0, true), AppendOrigin::Client),
+        "invalid"
+    );
+    assert_eq!(
+        append(&log, &batch(1, 0, 0, true), AppendOrigin::Coordinator),
+        "invalid"
+    );
 
     let verified = AppendOrigin::Transaction(log.start_verification(id, epoch).unwrap().unwrap());
     assert_eq!(append(&log, &batch(1, 0, 0, true), verified), "appended");
     // Its later batches need nothing.
     assert_eq!(log.start_verification(id, epoch).unwrap(), None);
-    assert_eq!(append(&log, &batch(1, 0, 1, true), AppendOrigin::Client), "appended");
-    assert_eq!(append(&log, &batch(1, 0, 2, false), AppendOrigin::Client), "invalid");
+    assert_eq!(
+        append(&log, &batch(1, 0, 1, true), AppendOrigin::Client),
+        "appended"
+    );
+    assert_eq!(
+        append(&log, &batch(1, 0, 2, false), AppendOrigin::Client),
+        "invalid"
+    );
 
     end(&log, 1, true);
-    assert_eq!(append(&log, &batch(1, 0, 2, true), AppendOrigin::Client), "invalid");
-    assert_eq!(append(&log, &batch(1, 0, 1, true), AppendOrigin::Client), "duplicate");
-    assert_eq!(append(&log, &batch(1, 0, 2, false), AppendOrigin::Client), "appended");
+    assert_eq!(
+        append(&log, &batch(1, 0, 2, true), AppendOrigin::Client),
+        "invalid"
+    );
+    assert_eq!(
+        append(&log, &batch(1, 0, 1, true), AppendOrigin::Client),
+        "duplicate"
+    );
+    assert_eq!(
+        append(&log, &batch(1, 0, 2, false), AppendOrigin::Client),
+        "appended"
+    );
 
     // Offsets that are committed with a transaction all have the same sequence number.
-    let verified = log.start_verification(ProducerId(2), epoch).unwrap().unwrap();
+    let verified = log
+        .start_verification(ProducerId(2), epoch)
+        .unwrap()
+        .unwrap();
     let offsets = batch(2, 0, 0, true);
-    assert_eq!(append(&log, &offsets, AppendOrigin::TransactionOffsets(verified)), "appended");
-    assert_eq!(append(&log, &offsets, AppendOrigin::Coordinator), "appended");
+    assert_eq!(
+        append(&log, &offsets, AppendOrigin::TransactionOffsets(verified)),
+        "appended"
+    );
+    assert_eq!(
+        append(&log, &offsets, AppendOrigin::Coordinator),
+        "appended"
+    );
 }
 
 #[test]
@@ -120,17 +163,29 @@ fn a_verification_does_not_outlive_a_truncation_or_the_open_log() {
     // Another leader may have written a marker that was truncated or has not been copied yet.
     let before = verify(&bench.log);
     bench.log.truncate_to(Offset(1)).unwrap();
-    assert_eq!(append(&bench.log, &batch(1, 0, 0, true), before), "concurrent");
+    assert_eq!(
+        append(&bench.log, &batch(1, 0, 0, true), before),
+        "concurrent"
+    );
 
     let before = verify(&bench.log);
     bench.log.truncate_fully_and_start_at(Offset(9)).unwrap();
-    assert_eq!(append(&bench.log, &batch(1, 0, 0, true), before), "concurrent");
+    assert_eq!(
+        append(&bench.log, &batch(1, 0, 0, true), before),
+        "concurrent"
+    );
 
     let before = verify(&bench.log);
     bench.dir.close_log(&bench.log);
-    let log = bench.dir.open_log("t", 0, TOPIC, LogConfig::default()).unwrap();
+    let log = bench
+        .dir
+        .open_log("t", 0, TOPIC, LogConfig::default())
+        .unwrap();
     assert_eq!(append(&log, &batch(1, 0, 0, true), before), "concurrent");
-    assert_eq!(append(&log, &batch(1, 0, 0, true), verify(&log)), "appended");
+    assert_eq!(
+        append(&log, &batch(1, 0, 0, true), verify(&log)),
+        "appended"
+    );
 }
 
 #[test]
@@ -138,12 +193,25 @@ fn the_next_transaction_waits_for_the_marker_of_the_last_one() {
     let log = Bench::new(LogConfig::default()).log;
     write(&log, 1, 0);
     let next = log.start_verification(ProducerId(1), ProducerEpoch(1));
-    assert!(matches!(next, Err(AppendError::ConcurrentTransactions { .. })), "{next:?}");
-    assert_eq!(append(&log, &batch(1, 1, 0, true), AppendOrigin::Client), "concurrent");
-    log.append_marker(&marker(1, 1, true, 2), LeaderEpoch(0)).unwrap();
-    assert_eq!(told(produce(&log, &batch(1, 1, 0, true), LeaderEpoch(0))), "appended");
+    assert!(
+        matches!(next, Err(AppendError::ConcurrentTransactions { .. })),
+        "{next:?}"
+    );
+    assert_eq!(
+        append(&log, &batch(1, 1, 0, true), AppendOrigin::Client),
+        "concurrent"
+    );
+    log.append_marker(&marker(1, 1, true, 2), LeaderEpoch(0))
+        .unwrap();
+    assert_eq!(
+        told(produce(&log, &batch(1, 1, 0, true), LeaderEpoch(0))),
+        "appended"
+    );
     let late = log.start_verification(ProducerId(1), ProducerEpoch(0));
-    assert!(matches!(late, Err(AppendError::ProducerFenced { .. })), "{late:?}");
+    assert!(
+        matches!(late, Err(AppendError::ProducerFenced { .. })),
+        "{late:?}"
+    );
 }
 
 #[test]
@@ -153,10 +221,14 @@ fn markers_are_checked() {
         let log = Bench::new(LogConfig::default()).log;
         produce(&log, &batch(1, 3, 0, true), LeaderEpoch(0)).unwrap();
         if !is_open {
-            log.append_marker(&marker(1, 3, true, 1), LeaderEpoch(0)).unwrap();
+            log.append_marker(&marker(1, 3, true, 1), LeaderEpoch(0))
+                .unwrap();
         }
 
-        let marker = TransactionMarker { coordinator_epoch, ..marker(1, epoch, true, version) };
+        let marker = TransactionMarker {
+            coordinator_epoch,
+            ..marker(1, epoch, true, version)
+        };
         let end = log.log_end();
         let appended = told(log.append_marker(&marker, LeaderEpoch(0)));
         assert_eq!(appended, expected, "{is_open} {marker:?}");
@@ -187,9 +259,16 @@ fn markers_are_checked() {
 fn a_repeated_marker_is_acknowledged_after_the_first_one() {
     let log = Bench::new(LogConfig::default()).log;
     write(&log, 1, 0);
-    let first = log.append_marker(&marker(1, 1, false, 2), LeaderEpoch(0)).unwrap();
-    let again = log.append_marker(&marker(1, 1, false, 2), LeaderEpoch(0)).unwrap();
-    assert!(again.is_duplicate && again.last_offset >= first.last_offset, "{again:?}");
+    let first = log
+        .append_marker(&marker(1, 1, false, 2), LeaderEpoch(0))
+        .unwrap();
+    let again = log
+        .append_marker(&marker(1, 1, false, 2), LeaderEpoch(0))
+        .unwrap();
+    assert!(
+        again.is_duplicate && again.last_offset >= first.last_offset,
+        "{again:?}"
+    );
     assert_eq!(aborted(&log, 0, 2), [(1, 0, 1)]);
 }
 
@@ -218,7 +297,11 @@ fn readers_stop_before_open_transactions_and_uncommitted_markers() {
 
 /// Small segments, and files for all of them when the log is closed.
 fn small() -> LogConfig {
-    LogConfig { segment_bytes: 250, close_index_bytes: 0, ..LogConfig::default() }
+    LogConfig {
+        segment_bytes: 250,
+        close_index_bytes: 0,
+        ..LogConfig::default()
+    }
 }
 
 /// Transactions over several segments. Returns those that were aborted.
@@ -273,7 +356,10 @@ fn reopen(bench: Bench, crash: Option<CrashLoss>, config: LogConfig) -> Bench {
 #[test]
 fn aborted_transactions_survive_restarts_and_crashes() {
     for close_index_bytes in [0, 1 << 20] {
-        let config = || LogConfig { close_index_bytes, ..small() };
+        let config = || LogConfig {
+            close_index_bytes,
+            ..small()
+        };
         let mut bench = Bench::new(config());
         let mut expected = fill(&bench.log);
         assert!(bench.log.segment_count() > 5);
@@ -281,12 +367,21 @@ fn aborted_transactions_survive_restarts_and_crashes() {
         check(&bench.log, &expected, "as written");
         let open = bench.log.first_open_transaction();
         bench.log.sync().unwrap();
-        for crash in [None, Some(CrashLoss::Everything), None, Some(CrashLoss::Nothing)] {
+        for crash in [
+            None,
+            Some(CrashLoss::Everything),
+            None,
+            Some(CrashLoss::Nothing),
+        ] {
             bench = reopen(bench, crash, config());
             let story = format!("{close_index_bytes}, {crash:?}");
             check(&bench.log, &expected, &story);
             assert_eq!(bench.log.first_open_transaction(), open, "{story}");
-            assert_eq!(bench.log.last_stable_offset(bench.log.log_end()), open.unwrap(), "{story}");
+            assert_eq!(
+                bench.log.last_stable_offset(bench.log.log_end()),
+                open.unwrap(),
+                "{story}"
+            );
 
             // Continue in the same segment.
             let first = bench.log.log_end().0;
@@ -342,7 +437,10 @@ fn followers_have_the_same_list() {
     follower.log.append_as_follower(&all).unwrap();
     check(&follower.log, &expected, "follower");
     let end = leader.log.log_end();
-    assert_eq!(follower.log.last_stable_offset(end), leader.log.last_stable_offset(end));
+    assert_eq!(
+        follower.log.last_stable_offset(end),
+        leader.log.last_stable_offset(end)
+    );
 }
 
 #[test]
@@ -382,7 +480,10 @@ fn a_segment_without_aborted_transactions_has_an_empty_list() {
     }
     let bench = reopen(bench, None, small());
     assert!(bench.log.segment_count() > 5);
-    assert_eq!(index_files(&*bench.sim.disk).len(), bench.log.segment_count());
+    assert_eq!(
+        index_files(&*bench.sim.disk).len(),
+        bench.log.segment_count()
+    );
     check(&bench.log, &[], "from the files");
     assert!(!bench.log.is_unsynced(), "a list was rebuilt");
 }
@@ -395,7 +496,11 @@ fn missing_lists_are_rebuilt_once_and_only_for_readers_of_transactions() {
     let expected = fill(&bench.log);
     bench.dir.close().unwrap();
     for name in index_files(&*bench.sim.disk) {
-        bench.sim.disk.remove_file(&Path::new("/data/t-0").join(name)).unwrap();
+        bench
+            .sim
+            .disk
+            .remove_file(&Path::new("/data/t-0").join(name))
+            .unwrap();
     }
 
     let bench = Bench::on(bench.sim, small());
@@ -447,8 +552,15 @@ fn the_list_can_be_dumped() {
     bench.dir.close().unwrap();
     let disk = bench.sim.env().disk;
     let path = Path::new("/data/t-0").join(&index_files(&*disk)[2]);
-    let dump = || crate::dump::open(&*disk, &path).unwrap().map(|entry| entry.to_string());
-    assert_eq!(dump().next().unwrap(), "producerId: 1 firstOffset: 4 marker: 6");
+    let dump = || {
+        crate::dump::open(&*disk, &path)
+            .unwrap()
+            .map(|entry| entry.to_string())
+    };
+    assert_eq!(
+        dump().next().unwrap(),
+        "producerId: 1 firstOffset: 4 marker: 6"
+    );
     assert!(bench.sim.disk.flip_bit(&path, 3, 1));
     assert_eq!(
         dump().next().unwrap(),
@@ -462,13 +574,21 @@ fn a_closed_log_tells_of_its_open_transaction() {
     write(&bench.log, 1, 0);
     for is_open in [true, false] {
         bench.dir.close_log(&bench.log);
-        let resting =
-            |bench: &Bench| bench.dir.closed_log_state(TOPIC, 0).unwrap().has_open_transaction;
+        let resting = |bench: &Bench| {
+            bench
+                .dir
+                .closed_log_state(TOPIC, 0)
+                .unwrap()
+                .has_open_transaction
+        };
         assert_eq!(resting(&bench), is_open);
 
         bench.dir.close().unwrap();
         let dir = LogDir::open(&bench.sim.env(), Path::new("/data"), 1).unwrap();
-        assert_eq!(dir.closed_log_state(TOPIC, 0).unwrap().has_open_transaction, is_open);
+        assert_eq!(
+            dir.closed_log_state(TOPIC, 0).unwrap().has_open_transaction,
+            is_open
+        );
 
         dir.close().unwrap();
         bench = Bench::on(bench.sim.clone(), LogConfig::default());
@@ -485,17 +605,29 @@ fn a_list_on_disk_is_not_read_by_those_who_must_not_wait() {
     let bench = reopen(bench, None, small());
     let from = Offset(0);
     let to = Offset(5);
-    assert_eq!(bench.log.cached_aborted_transactions(from, to).unwrap(), None);
+    assert_eq!(
+        bench.log.cached_aborted_transactions(from, to).unwrap(),
+        None
+    );
     let found = bench.log.aborted_transactions(from, to).unwrap();
-    assert_eq!(bench.log.cached_aborted_transactions(from, to).unwrap(), Some(found));
+    assert_eq!(
+        bench.log.cached_aborted_transactions(from, to).unwrap(),
+        Some(found)
+    );
     check(&bench.log, &expected, "at last");
 }
 
 /// A run of the compaction may end in the middle of a segment, and leave aborted records there.
 #[test]
 fn compaction_keeps_the_list_for_records_that_it_did_not_reach() {
-    let cleanup = crate::CleanupPolicy { delete: false, compact: true };
-    let config = || LogConfig { cleanup, ..LogConfig::default() };
+    let cleanup = crate::CleanupPolicy {
+        delete: false,
+        compact: true,
+    };
+    let config = || LogConfig {
+        cleanup,
+        ..LogConfig::default()
+    };
     let bench = Bench::new(config());
     for n in 0..10 {
         let mut builder = bench.builder(&[]);
@@ -511,7 +643,10 @@ fn compaction_keeps_the_list_for_records_that_it_did_not_reach() {
     }
 
     bench.log.sync().unwrap();
-    let few = CompactionConfig { map_bytes_max: 16 * 6, load_factor: 0.9 };
+    let few = CompactionConfig {
+        map_bytes_max: 16 * 6,
+        load_factor: 0.9,
+    };
     let mut bench = bench;
     for run in 0..4 {
         let limit = bench.log.durable_end();
@@ -531,7 +666,11 @@ fn recovery_believes_no_damaged_beginning_or_end_of_a_transaction() {
     const MARKER_TYPE: u64 = 69;
     let marker_at = batch(1, 0, 0, true).len() as u64;
 
-    for position in [PRODUCER_ID_END, marker_at + PRODUCER_ID_END, marker_at + MARKER_TYPE] {
+    for position in [
+        PRODUCER_ID_END,
+        marker_at + PRODUCER_ID_END,
+        marker_at + MARKER_TYPE,
+    ] {
         // A replay of the journal would repair the bit.
         let bench = Bench::new(LogConfig {
             uses_journal: false,
@@ -543,7 +682,11 @@ fn recovery_believes_no_damaged_beginning_or_end_of_a_transaction() {
         bench.log.sync().unwrap();
         bench.dir.close_log(&bench.log);
         bench.dir.checkpoint().unwrap();
-        bench.sim.disk.remove_file(Path::new("/data/t-0/00000000000000000002.snapshot")).unwrap();
+        bench
+            .sim
+            .disk
+            .remove_file(Path::new("/data/t-0/00000000000000000002.snapshot"))
+            .unwrap();
         bench.sim.disk.crash(CrashLoss::Nothing);
         assert!(bench.sim.disk.flip_bit(
             Path::new("/data/t-0/00000000000000000000.log"),
@@ -563,7 +706,10 @@ fn a_truncation_quarantines_a_damaged_transaction_and_goes_on() {
     let marker_at = batch(1, 0, 0, true).len() as u64;
 
     for position in [marker_at - 2, marker_at + 69] {
-        let bench = Bench::new(LogConfig { segment_ms: 1 << 60, ..LogConfig::default() });
+        let bench = Bench::new(LogConfig {
+            segment_ms: 1 << 60,
+            ..LogConfig::default()
+        });
         write(&bench.log, 1, 0);
         end(&bench.log, 1, true);
         write(&bench.log, 2, 0);

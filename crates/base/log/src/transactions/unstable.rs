@@ -49,19 +49,26 @@ impl UnstableTransactions {
             marker_offset: end - 1,
             has_internal,
         });
-        UnstableTransactions { open, ended: ended.into_iter().collect() }
+        UnstableTransactions {
+            open,
+            ended: ended.into_iter().collect(),
+        }
     }
 
     /// Tracks the beginning or the end of a transaction. An ended one still holds the last stable offset back until the high watermark passes its marker. Returns its entry for the transaction index if it was aborted.
     pub fn apply(&mut self, change: TransactionChange) -> Option<TxnIndexEntry> {
-        let CompletedTransaction { producer_id, first_offset, marker_offset, is_aborted } =
-            match change {
-                TransactionChange::Began(first_offset, producer) => {
-                    self.open.insert(first_offset, producer);
-                    return None;
-                }
-                TransactionChange::Ended(ended) => ended,
-            };
+        let CompletedTransaction {
+            producer_id,
+            first_offset,
+            marker_offset,
+            is_aborted,
+        } = match change {
+            TransactionChange::Began(first_offset, producer) => {
+                self.open.insert(first_offset, producer);
+                return None;
+            }
+            TransactionChange::Ended(ended) => ended,
+        };
 
         self.open.remove(&first_offset);
         if self.ended.len() >= ENDED_MAX {
@@ -74,8 +81,15 @@ impl UnstableTransactions {
             has_internal: producer_id.is_reserved(),
         });
         let last_stable_offset = self.first_open().unwrap_or(marker_offset.next());
-        let transaction = AbortedTransaction { producer_id, first_offset, marker_offset };
-        is_aborted.then_some(TxnIndexEntry { transaction, last_stable_offset })
+        let transaction = AbortedTransaction {
+            producer_id,
+            first_offset,
+            marker_offset,
+        };
+        is_aborted.then_some(TxnIndexEntry {
+            transaction,
+            last_stable_offset,
+        })
     }
 
     /// Merges neighbouring ended transactions in pairs, which halves their number and bounds the memory. The last stable offset then waits for the marker of both.
@@ -110,28 +124,43 @@ impl UnstableTransactions {
     /// First offset of the earliest transaction that is open, or whose marker is not below the high
     /// watermark as far as that is known.
     pub fn first_unstable(&self) -> Option<Offset> {
-        let first_ended = self.ended.iter().map(|first_ended| first_ended.first_offset).min();
+        let first_ended = self
+            .ended
+            .iter()
+            .map(|first_ended| first_ended.first_offset)
+            .min();
         self.first_open().into_iter().chain(first_ended).min()
     }
 
     /// Like [`UnstableTransactions::first_unstable`], but only of the transactions that the broker runs.
     pub fn first_internal(&self) -> Option<Offset> {
-        let open = self.open.iter().find(|(_, producer)| producer.is_reserved());
-        let ended =
-            self.ended.iter().filter(|span| span.has_internal).map(|span| span.first_offset);
+        let open = self
+            .open
+            .iter()
+            .find(|(_, producer)| producer.is_reserved());
+        let ended = self
+            .ended
+            .iter()
+            .filter(|span| span.has_internal)
+            .map(|span| span.first_offset);
         ended.chain(open.map(|(first, _)| *first)).min()
     }
 
     /// Forgets the transactions whose markers are below the high watermark.
     pub fn advance_high_watermark(&mut self, high_watermark: Offset) {
-        let stable_count = self.ended.partition_point(|span| span.marker_offset < high_watermark);
+        let stable_count = self
+            .ended
+            .partition_point(|span| span.marker_offset < high_watermark);
         self.ended.drain(..stable_count);
     }
 
     /// Marks all offsets below `stable` as stable. Open transactions stay as they are.
     pub fn assume_stable(&mut self, stable: Offset) {
-        self.ended.iter_mut().for_each(|span| span.first_offset = span.first_offset.max(stable));
-        self.ended.retain(|span| span.first_offset <= span.marker_offset);
+        self.ended
+            .iter_mut()
+            .for_each(|span| span.first_offset = span.first_offset.max(stable));
+        self.ended
+            .retain(|span| span.first_offset <= span.marker_offset);
     }
 }
 

@@ -9,7 +9,10 @@ use crate::testing::Bench;
 use crate::{AppendOrigin, LogConfig};
 
 fn config() -> LogConfig {
-    LogConfig { segment_bytes: 200, ..LogConfig::default() }
+    LogConfig {
+        segment_bytes: 200,
+        ..LogConfig::default()
+    }
 }
 
 /// A synced log with five segments of two records each, and one leader epoch per record.
@@ -23,7 +26,10 @@ fn bench() -> Bench {
 
 fn append(bench: &Bench, n: i32) {
     let batch = bench.builder(&[&n.to_string()]).build().unwrap();
-    bench.log.append_as_leader(&batch, LeaderEpoch(n), AppendOrigin::Client).unwrap();
+    bench
+        .log
+        .append_as_leader(&batch, LeaderEpoch(n), AppendOrigin::Client)
+        .unwrap();
 }
 
 fn values(to: i64) -> Vec<String> {
@@ -58,7 +64,10 @@ fn lack_at(nth: u64, limit: impl Fn(&Sim) + Send + Clone + 'static) -> bool {
         let limit = limit.clone();
         match nth {
             0 => limit(&sim),
-            nth => sim.clone().disk.stall_sync(nth, Box::new(move |_| limit(&sim))),
+            nth => sim
+                .clone()
+                .disk
+                .stall_sync(nth, Box::new(move |_| limit(&sim))),
         }
 
         let cut = bench.log.truncate_to(Offset(3));
@@ -97,16 +106,22 @@ fn lack_at(nth: u64, limit: impl Fn(&Sim) + Send + Clone + 'static) -> bool {
 
 #[test]
 fn without_descriptors_a_truncation_succeeds_or_changes_nothing() {
-    let passed: Vec<bool> =
-        (0..8).map(|nth| lack_at(nth, |sim| sim.disk.limit_open_files(0))).collect();
+    let passed: Vec<bool> = (0..8)
+        .map(|nth| lack_at(nth, |sim| sim.disk.limit_open_files(0)))
+        .collect();
     // Only the preparation needs descriptors.
     assert_eq!(passed, [false, true, true, true, true, true, true, true]);
 }
 
 #[test]
 fn on_a_full_disk_a_truncation_succeeds_or_changes_nothing() {
-    let passed: Vec<bool> = (0..8).map(|nth| lack_at(nth, |sim| sim.disk.limit_space(0))).collect();
-    assert!(passed.contains(&true) && passed.contains(&false), "{passed:?}");
+    let passed: Vec<bool> = (0..8)
+        .map(|nth| lack_at(nth, |sim| sim.disk.limit_space(0)))
+        .collect();
+    assert!(
+        passed.contains(&true) && passed.contains(&false),
+        "{passed:?}"
+    );
 }
 
 /// A follower's log with a batch of two records at each of these offsets.
@@ -124,14 +139,24 @@ fn a_log_with_gaps_ends_with_the_last_batch_that_stays() {
     for to in 0..=32 {
         let bench = with_gaps(&bases);
         bench.log.truncate_to(Offset(to)).unwrap();
-        let left: Vec<i64> = bases.iter().copied().filter(|base| base + 2 <= to).collect();
+        let left: Vec<i64> = bases
+            .iter()
+            .copied()
+            .filter(|base| base + 2 <= to)
+            .collect();
         let end = Offset(left.last().map_or(0, |base| base + 2));
-        assert_eq!((bench.log.log_end(), bench.log.durable_end() <= end), (end, true), "{to}");
+        assert_eq!(
+            (bench.log.log_end(), bench.log.durable_end() <= end),
+            (end, true),
+            "{to}"
+        );
 
         // Other records follow at the same offsets.
         bench.copy(to, 4, &["new"]).unwrap();
-        let mut expected: Vec<String> =
-            left.iter().flat_map(|base| [base.to_string(), "b".to_owned()]).collect();
+        let mut expected: Vec<String> = left
+            .iter()
+            .flat_map(|base| [base.to_string(), "b".to_owned()])
+            .collect();
         expected.push("new".to_owned());
         assert_eq!(bench.values(), expected, "{to}");
 
@@ -159,7 +184,10 @@ fn a_truncation_never_ends_before_the_log_start() {
         assert_eq!(bench.values(), ["new"]);
 
         let before = bench.log.truncate_to(Offset(log_start - 1));
-        assert!(matches!(before, Err(LogError::OutOfRange { .. })), "{before:?}");
+        assert!(
+            matches!(before, Err(LogError::OutOfRange { .. })),
+            "{before:?}"
+        );
     }
 }
 

@@ -25,7 +25,9 @@ pub(super) fn add_reuse_headers(
     config: &LogConfig,
     now: RangeInclusive<Timestamp>,
 ) -> Result<Option<Vec<u8>>, AppendError> {
-    let Some(reused_at) = config.offsets_reused_at else { return Ok(None) };
+    let Some(reused_at) = config.offsets_reused_at else {
+        return Ok(None);
+    };
     let future_ms_max = i64::try_from(config.timestamp_after_max_ms).unwrap_or(i64::MAX);
     let earlier_timestamp_max = reused_at.plus_ms(future_ms_max);
     let current_times =
@@ -41,7 +43,11 @@ pub(super) fn add_reuse_headers(
         let time = record.timestamp(&batch.header);
         time <= earlier_timestamp_max && !is_current(time) && !{ record.headers }.any(is_id_header)
     };
-    if !batch.records(section).flatten().any(|record| needs_header(&record)) {
+    if !batch
+        .records(section)
+        .flatten()
+        .any(|record| needs_header(&record))
+    {
         return Ok(None);
     }
 
@@ -49,9 +55,15 @@ pub(super) fn add_reuse_headers(
     let mut new_section = Vec::with_capacity(section.len());
     for record in batch.records(section).flatten() {
         // The new header comes first, because the last header of a delayed record has a meaning, and some readers look only at the first 1,024.
-        let reuse_header = needs_header(&record)
-            .then_some((OFFSET_REUSE_HEADER.as_bytes(), Some(header_value.as_bytes())));
-        write_record(&mut new_section, &record, reuse_header.into_iter().chain(record.headers));
+        let reuse_header = needs_header(&record).then_some((
+            OFFSET_REUSE_HEADER.as_bytes(),
+            Some(header_value.as_bytes()),
+        ));
+        write_record(
+            &mut new_section,
+            &record,
+            reuse_header.into_iter().chain(record.headers),
+        );
 
         // Readers decompress no more than this.
         if new_section.len() > config.decompressed_bytes_max {
@@ -77,7 +89,12 @@ mod tests {
     fn stored_headers(codec: Codec, elapsed_ms: i64, records: &[(i64, &str)]) -> Vec<String> {
         let mut builder = BatchBuilder::new(codec);
         for (time, header) in records {
-            builder.push(Timestamp(REUSED_AT + time), None, Some(b"v"), &[(*header, Some(b"x"))]);
+            builder.push(
+                Timestamp(REUSED_AT + time),
+                None,
+                Some(b"v"),
+                &[(*header, Some(b"x"))],
+            );
         }
         let sent = builder.build().unwrap();
         let config = LogConfig {
@@ -86,11 +103,19 @@ mod tests {
             ..LogConfig::default()
         };
         let now = Timestamp(REUSED_AT + elapsed_ms);
-        let now = ClockBounds { earliest: now, latest: now };
+        let now = ClockBounds {
+            earliest: now,
+            latest: now,
+        };
 
-        let prepared =
-            prepare_batches(&sent, AppendOrigin::Client, AppendOptions::default(), &config, now)
-                .unwrap();
+        let prepared = prepare_batches(
+            &sent,
+            AppendOrigin::Client,
+            AppendOptions::default(),
+            &config,
+            now,
+        )
+        .unwrap();
         let bytes = prepared[0].buffers().map(|part| part.to_vec()).concat();
         let batch = Batch::parse(&bytes).unwrap();
         batch.check_crc().unwrap();
@@ -98,10 +123,16 @@ mod tests {
         let section = batch.uncompressed_records(1 << 20).unwrap();
         let names = |record: Record<'_>| {
             assert_eq!(record.value, Some(&b"v"[..]));
-            let names = record.headers.map(|(name, _)| String::from_utf8_lossy(name));
+            let names = record
+                .headers
+                .map(|(name, _)| String::from_utf8_lossy(name));
             Vec::from_iter(names).join(" ")
         };
-        batch.records(&section).map(Result::unwrap).map(names).collect()
+        batch
+            .records(&section)
+            .map(Result::unwrap)
+            .map(names)
+            .collect()
     }
 
     #[test]
@@ -113,7 +144,10 @@ mod tests {
                 ["a", "walser-reused b", "walser-id", "walser-reused c"]
             );
             let records = [(600_000, "a"), (7_200_000, "b")];
-            assert_eq!(stored_headers(codec, 86_400_000, &records), ["walser-reused a", "b"]);
+            assert_eq!(
+                stored_headers(codec, 86_400_000, &records),
+                ["walser-reused a", "b"]
+            );
             assert_eq!(stored_headers(codec, 10, &[(5, "a")]), ["a"]);
         }
     }

@@ -20,7 +20,11 @@ fn refusal(bench: &Bench, bytes: &[u8]) -> String {
 }
 
 fn places(faults: &[RejectedRecord]) -> String {
-    faults.iter().map(|fault| fault.index.to_string()).collect::<Vec<_>>().join(",")
+    faults
+        .iter()
+        .map(|fault| fault.index.to_string())
+        .collect::<Vec<_>>()
+        .join(",")
 }
 
 /// A valid batch of two records after `change`, with a new checksum.
@@ -50,10 +54,26 @@ fn each_kind_of_invalid_batch_has_its_own_error() {
         ("magic 1", changed(&bench, |bytes| bytes[16] = 1), "magic 1"),
         ("magic 3", changed(&bench, |bytes| bytes[16] = 3), "magic 3"),
         ("codec 6", changed(&bench, |bytes| bytes[22] = 6), "codec 6"),
-        ("base offset 5", changed(&bench, |bytes| bytes[7] = 5), "invalid "),
-        ("no records", changed(&bench, |bytes| bytes[60] = 0), "invalid "),
-        ("three counted", changed(&bench, |bytes| bytes[60] = 3), "invalid "),
-        ("last delta 4", changed(&bench, |bytes| bytes[26] = 4), "invalid "),
+        (
+            "base offset 5",
+            changed(&bench, |bytes| bytes[7] = 5),
+            "invalid ",
+        ),
+        (
+            "no records",
+            changed(&bench, |bytes| bytes[60] = 0),
+            "invalid ",
+        ),
+        (
+            "three counted",
+            changed(&bench, |bytes| bytes[60] = 3),
+            "invalid ",
+        ),
+        (
+            "last delta 4",
+            changed(&bench, |bytes| bytes[26] = 4),
+            "invalid ",
+        ),
         (
             "a byte too many",
             changed(&bench, |bytes| {
@@ -67,9 +87,21 @@ fn each_kind_of_invalid_batch_has_its_own_error() {
             changed(&bench, |bytes| bytes[61 + 13 + 3] = 4),
             "invalid 1",
         ),
-        ("control", changed(&bench, |bytes| bytes[22] = 0x20), "invalid "),
-        ("transactional without producer", changed(&bench, |bytes| bytes[22] = 0x10), "invalid "),
-        ("stamped by the producer", changed(&bench, |bytes| bytes[22] = 0x08), "time "),
+        (
+            "control",
+            changed(&bench, |bytes| bytes[22] = 0x20),
+            "invalid ",
+        ),
+        (
+            "transactional without producer",
+            changed(&bench, |bytes| bytes[22] = 0x10),
+            "invalid ",
+        ),
+        (
+            "stamped by the producer",
+            changed(&bench, |bytes| bytes[22] = 0x08),
+            "time ",
+        ),
         (
             "producer without sequence",
             changed(&bench, |bytes| {
@@ -84,7 +116,11 @@ fn each_kind_of_invalid_batch_has_its_own_error() {
         assert_eq!(refusal(&bench, &bytes), expected, "{name}");
     }
 
-    assert_eq!(bench.log.log_end(), Offset(0), "no invalid batch should be appended");
+    assert_eq!(
+        bench.log.log_end(),
+        Offset(0),
+        "no invalid batch should be appended"
+    );
     assert_eq!(refusal(&bench, &good), "accepted at 0");
 }
 
@@ -100,23 +136,41 @@ fn the_records_of_compressed_batches_are_checked() {
         assert_eq!(refusal(&bench, &lying), "invalid ", "{codec}");
     }
 
-    let bench = Bench::new(LogConfig { decompressed_bytes_max: 1 << 16, ..LogConfig::default() });
+    let bench = Bench::new(LogConfig {
+        decompressed_bytes_max: 1 << 16,
+        ..LogConfig::default()
+    });
     let mut bomb = BatchBuilder::new(Codec::Zstd);
     bomb.push(bench.now(), None, Some(&vec![0; 1 << 20]), &[]);
     let error = bench.produce(&bomb.build().unwrap()).unwrap_err();
-    assert!(matches!(error, AppendError::DecompressedTooLarge { .. }), "{error}");
+    assert!(
+        matches!(error, AppendError::DecompressedTooLarge { .. }),
+        "{error}"
+    );
 }
 
 #[test]
 fn batches_that_are_too_large_are_refused() {
-    let config = LogConfig { max_message_bytes: 200, ..LogConfig::default() };
+    let config = LogConfig {
+        max_message_bytes: 200,
+        ..LogConfig::default()
+    };
     let bench = Bench::new(config);
     let large = bench.builder(&["x".repeat(200).as_str()]).build().unwrap();
     let error = bench.produce(&large).unwrap_err();
-    assert!(matches!(error, AppendError::BatchTooLarge { max: 200, .. }), "{error}");
-    let bench = Bench::new(LogConfig { segment_bytes: 250, ..LogConfig::default() });
+    assert!(
+        matches!(error, AppendError::BatchTooLarge { max: 200, .. }),
+        "{error}"
+    );
+    let bench = Bench::new(LogConfig {
+        segment_bytes: 250,
+        ..LogConfig::default()
+    });
     let error = bench.produce(&large).unwrap_err();
-    assert!(matches!(error, AppendError::LargerThanSegment { max: 250, .. }), "{error}");
+    assert!(
+        matches!(error, AppendError::LargerThanSegment { max: 250, .. }),
+        "{error}"
+    );
 }
 
 #[test]
@@ -136,14 +190,24 @@ fn records_with_timestamps_out_of_range_are_listed() {
         for time in &times {
             builder.push(Timestamp(*time), None, None, &[]);
         }
-        assert_eq!(refusal(&bench, &builder.build().unwrap()), expected, "{times:?}");
+        assert_eq!(
+            refusal(&bench, &builder.build().unwrap()),
+            expected,
+            "{times:?}"
+        );
     }
 }
 
 #[test]
 fn a_compacted_topic_refuses_records_without_a_key() {
-    let cleanup = CleanupPolicy { delete: false, compact: true };
-    let bench = Bench::new(LogConfig { cleanup, ..LogConfig::default() });
+    let cleanup = CleanupPolicy {
+        delete: false,
+        compact: true,
+    };
+    let bench = Bench::new(LogConfig {
+        cleanup,
+        ..LogConfig::default()
+    });
     let mut builder = BatchBuilder::new(Codec::None);
     for key in [Some(b"k".as_slice()), None, Some(b""), None] {
         builder.push(bench.now(), key, Some(b"v"), &[]);
@@ -155,7 +219,11 @@ fn a_compacted_topic_refuses_records_without_a_key() {
 fn log_append_time_replaces_the_producers_timestamps() {
     let timestamp_type = TimestampType::LogAppendTime;
     for compression in [Compression::Producer, Compression::Codec(Codec::Lz4, None)] {
-        let config = LogConfig { timestamp_type, compression, ..LogConfig::default() };
+        let config = LogConfig {
+            timestamp_type,
+            compression,
+            ..LogConfig::default()
+        };
         let bench = Bench::new(config);
         let mut builder = BatchBuilder::new(Codec::None);
         builder.push(Timestamp(12), None, Some(b"a"), &[]);
@@ -164,7 +232,11 @@ fn log_append_time_replaces_the_producers_timestamps() {
         assert_eq!(bench.values(), ["a"], "{compression:?}");
         let header = BatchHeader::parse(&bench.bytes()).unwrap();
         assert_eq!(header.max_timestamp, bench.now(), "{compression:?}");
-        assert_eq!(header.attributes.timestamp_type(), timestamp_type, "{compression:?}");
+        assert_eq!(
+            header.attributes.timestamp_type(),
+            timestamp_type,
+            "{compression:?}"
+        );
     }
 }
 
@@ -173,7 +245,10 @@ fn a_wrong_max_timestamp_is_corrected() {
     let bench = Bench::new(LogConfig::default());
     let bytes = changed(&bench, |bytes| bytes[42] ^= 1);
     assert_eq!(refusal(&bench, &bytes), "accepted at 0");
-    assert_eq!(BatchHeader::parse(&bench.bytes()).unwrap().max_timestamp, bench.now());
+    assert_eq!(
+        BatchHeader::parse(&bench.bytes()).unwrap().max_timestamp,
+        bench.now()
+    );
     assert_eq!(bench.values(), ["one", "two"]);
 }
 
@@ -187,28 +262,47 @@ fn batches_are_recompressed_only_if_the_topic_uses_another_codec() {
     bench.produce(&sent).unwrap();
     let kept = bench.bytes();
     let kept = &kept[kept.len() - sent.len()..];
-    assert_eq!(kept[PREFIX_LEN..], sent[PREFIX_LEN..], "the payload should be unchanged");
+    assert_eq!(
+        kept[PREFIX_LEN..],
+        sent[PREFIX_LEN..],
+        "the payload should be unchanged"
+    );
     assert_eq!(BatchHeader::parse(kept).unwrap().base_offset, Offset(1));
 
-    for (codec, level) in [(Codec::None, None), (Codec::Gzip, Some(9)), (Codec::Snappy, None)] {
+    for (codec, level) in [
+        (Codec::None, None),
+        (Codec::Gzip, Some(9)),
+        (Codec::Snappy, None),
+    ] {
         let compression = Compression::Codec(codec, level);
-        let bench = Bench::new(LogConfig { compression, ..LogConfig::default() });
+        let bench = Bench::new(LogConfig {
+            compression,
+            ..LogConfig::default()
+        });
         bench.produce(&sent).unwrap();
         assert_eq!(BatchHeader::parse(&bench.bytes()).unwrap().codec(), codec);
         assert_eq!(bench.values(), ["a"], "{codec}");
         let again = bench.produce(&sent).unwrap();
-        assert!(again.is_duplicate && again.first_offset == Offset(0), "{codec}: {again:?}");
+        assert!(
+            again.is_duplicate && again.first_offset == Offset(0),
+            "{codec}: {again:?}"
+        );
     }
 }
 
 #[test]
 fn coordinators_may_write_markers() {
     let bench = Bench::new(LogConfig::default());
-    let marker = records::EndTxnMarker { committed: true, coordinator_epoch: 8 };
+    let marker = records::EndTxnMarker {
+        committed: true,
+        coordinator_epoch: 8,
+    };
     let bytes =
         BatchBuilder::end_txn(marker, ProducerId(3), ProducerEpoch(0), bench.now()).unwrap();
-    let info =
-        bench.log.append_as_leader(&bytes, LeaderEpoch(0), AppendOrigin::Coordinator).unwrap();
+    let info = bench
+        .log
+        .append_as_leader(&bytes, LeaderEpoch(0), AppendOrigin::Coordinator)
+        .unwrap();
     assert_eq!(info.first_offset, Offset(0));
     assert_eq!(bench.log.active_producers()[0].coordinator_epoch, Some(8));
 }

@@ -11,7 +11,9 @@ use super::reading::read;
 /// Appends a client's batch. If it begins a transaction, the coordinator agrees.
 pub fn produce(log: &Log, bytes: &[u8], epoch: LeaderEpoch) -> Result<AppendInfo, AppendError> {
     let header = BatchHeader::parse(bytes)?;
-    let id = header.producer_id.filter(|_| header.attributes.is_transactional());
+    let id = header
+        .producer_id
+        .filter(|_| header.attributes.is_transactional());
     let verification = match id {
         Some(id) => log.start_verification(id, header.producer_epoch)?,
         None => None,
@@ -42,7 +44,10 @@ pub fn committed(
     let mut at = from;
     let mut found = Vec::new();
     while at < to {
-        if log.read(at, to, bytes_max).is_ok_and(|slice| slice.is_empty()) {
+        if log
+            .read(at, to, bytes_max)
+            .is_ok_and(|slice| slice.is_empty())
+        {
             // A follower's log can have a gap right before the last stable offset.
             break;
         }
@@ -60,15 +65,26 @@ pub fn committed(
                 offsets.push(offset(record.offset_delta));
             }
 
-            response.push(Fetched { header, is_abort: batch_has_abort, offsets });
+            response.push(Fetched {
+                header,
+                is_abort: batch_has_abort,
+                offsets,
+            });
             Ok(())
         })?;
 
-        let mut aborted = log.aborted_transactions(at, next).map_err(|error| error.to_string())?;
+        let mut aborted = log
+            .aborted_transactions(at, next)
+            .map_err(|error| error.to_string())?;
         aborted.sort_by_key(|aborted| aborted.first_offset);
         let mut coming = aborted.into_iter().peekable();
         let mut skipped = BTreeSet::new();
-        for Fetched { header, is_abort, offsets } in response {
+        for Fetched {
+            header,
+            is_abort,
+            offsets,
+        } in response
+        {
             while let Some(begun) = coming.next_if(|next| next.first_offset <= header.last_offset())
             {
                 skipped.insert(begun.producer_id);

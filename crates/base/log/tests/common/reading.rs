@@ -13,16 +13,24 @@ pub fn read(
     bytes_max: usize,
     mut each: impl FnMut(&Batch<'_>, &[u8]) -> Result<(), String>,
 ) -> Result<Offset, String> {
-    let slice = log.read(at, end, bytes_max).map_err(|error| format!("read {at}: {error}"))?;
-    let bytes = slice.load().map_err(|error| format!("load {at}: {error}"))?;
+    let slice = log
+        .read(at, end, bytes_max)
+        .map_err(|error| format!("read {at}: {error}"))?;
+    let bytes = slice
+        .load()
+        .map_err(|error| format!("load {at}: {error}"))?;
     if bytes.is_empty() {
         return Err(format!("nothing to read at {at} before the end {end}"));
     }
 
     for batch in batches(&bytes) {
         let batch = batch.map_err(|error| format!("a batch after {at}: {error}"))?;
-        batch.check_crc().map_err(|error| format!("a batch after {at}: {error}"))?;
-        let section = batch.uncompressed_records(1 << 20).map_err(|error| error.to_string())?;
+        batch
+            .check_crc()
+            .map_err(|error| format!("a batch after {at}: {error}"))?;
+        let section = batch
+            .uncompressed_records(1 << 20)
+            .map_err(|error| error.to_string())?;
         each(&batch, &section)?;
     }
     Ok(slice.next_offset)

@@ -19,7 +19,10 @@ use super::work::Work;
 const TOLD_EVERY: Duration = Duration::from_secs(10);
 
 fn number(of: &str, what: &str) -> Option<u64> {
-    std::env::var(format!("WALSER_{of}_{what}")).ok()?.parse().ok()
+    std::env::var(format!("WALSER_{of}_{what}"))
+        .ok()?
+        .parse()
+        .ok()
 }
 
 /// Runs the ordinary number of trials, in which everything in `variety` must happen at least once.
@@ -58,7 +61,10 @@ pub fn check_noticed(
     let Some((seed, what)) = caught else {
         panic!("{trials} trials did not detect this planted bug: {name}");
     };
-    assert!(what.contains(expected), "{name}: detected for another reason: {what}");
+    assert!(
+        what.contains(expected),
+        "{name}: detected for another reason: {what}"
+    );
     println!("planted: {name}; noticed by trial {seed}: {what}");
 }
 

@@ -30,7 +30,10 @@ impl Work {
 
     /// Formats the counters as members of a JSON object.
     pub fn json(&self) -> String {
-        let members = self.0.iter().map(|(what, count)| format!("\"{what}\": {count}"));
+        let members = self
+            .0
+            .iter()
+            .map(|(what, count)| format!("\"{what}\": {count}"));
         members.collect::<Vec<_>>().join(", ")
     }
 }

@@ -48,14 +48,24 @@ pub fn contents_to(
                 count += 1;
                 let offset = header.base_offset.plus(i64::from(record.offset_delta));
                 if offset > header.last_offset() {
-                    return Err(format!("the record at {offset} is after the end of its batch"));
+                    return Err(format!(
+                        "the record at {offset} is after the end of its batch"
+                    ));
                 }
 
                 let timestamp = record.timestamp(&header);
                 latest = latest.max(timestamp);
                 let value = record.value.map(<[u8]>::to_vec);
                 let key = record.key.unwrap_or_default().to_vec();
-                found.push((Rec { offset, key, value, timestamp }, header.attributes.is_control()));
+                found.push((
+                    Rec {
+                        offset,
+                        key,
+                        value,
+                        timestamp,
+                    },
+                    header.attributes.is_control(),
+                ));
             }
 
             if count > 0 && latest != header.max_timestamp {
@@ -80,7 +90,11 @@ pub fn contents_to(
 /// Checks everything that must hold at all times.
 pub fn holds(log: &Log, model: &Model, now_ms: i64) -> Result<Vec<Read>, String> {
     if log.log_end() != model.end() {
-        return Err(format!("the log ends at {}, expected {}", log.log_end(), model.end()));
+        return Err(format!(
+            "the log ends at {}, expected {}",
+            log.log_end(),
+            model.end()
+        ));
     }
     let found = contents(log, log.log_start(), 700)?;
     let written: BTreeMap<Offset, &Rec> = model
@@ -94,14 +108,19 @@ pub fn holds(log: &Log, model: &Model, now_ms: i64) -> Result<Vec<Read>, String>
                 && (*is_control || (record.key == read.key && record.value == read.value))
         });
         if !same {
-            return Err(format!("read {read:?}, but {:?} was written", written.get(&read.offset)));
+            return Err(format!(
+                "read {read:?}, but {:?} was written",
+                written.get(&read.offset)
+            ));
         }
     }
     let there: BTreeSet<Offset> = found.iter().map(|(read, _)| read.offset).collect();
     if there.len() != found.len() {
         return Err("a record was read twice".to_owned());
     }
-    let beyond = written.keys().find(|at| **at >= model.limit && !there.contains(at));
+    let beyond = written
+        .keys()
+        .find(|at| **at >= model.limit && !there.contains(at));
     if let Some(at) = beyond {
         return Err(format!(
             "offset {at} is gone, but nothing from {} on may be compacted",
@@ -117,7 +136,9 @@ pub fn holds(log: &Log, model: &Model, now_ms: i64) -> Result<Vec<Read>, String>
     for (key, (record, at_ms)) in &last {
         let may_go = record.value.is_none() && now_ms - at_ms >= DELETE_RETENTION_MS;
         if !there.contains(&record.offset) && !may_go {
-            return Err(format!("the last record of key {key:?} is gone: {record:?}"));
+            return Err(format!(
+                "the last record of key {key:?} is gone: {record:?}"
+            ));
         }
     }
     readers(model, &found, &last)?;
@@ -128,7 +149,10 @@ pub fn holds(log: &Log, model: &Model, now_ms: i64) -> Result<Vec<Read>, String>
 /// Checks that a consumer of committed records gets all of them that are there, and no others.
 fn committed_readers(log: &Log, model: &Model, found: &[Read]) -> Result<(), String> {
     let end = log.last_stable_offset(log.log_end());
-    let open = model.first_open().unwrap_or(log.log_end()).max(log.log_start());
+    let open = model
+        .first_open()
+        .unwrap_or(log.log_end())
+        .max(log.log_start());
     if end != open {
         return Err(format!("the last stable offset is {end}, expected {open}"));
     }
@@ -136,12 +160,16 @@ fn committed_readers(log: &Log, model: &Model, found: &[Read]) -> Result<(), Str
     let counting = model.counting();
     let counts: BTreeSet<Offset> = counting.iter().map(|(record, _)| record.offset).collect();
     let there = found.iter().map(|(read, _)| read.offset);
-    let expected: Vec<Offset> = there.filter(|at| *at < end && counts.contains(at)).collect();
+    let expected: Vec<Offset> = there
+        .filter(|at| *at < end && counts.contains(at))
+        .collect();
     let read = committed(log, log.log_start(), end, 900)?;
     if read == expected {
         return Ok(());
     }
-    Err(format!("a consumer of committed records got {read:?}, expected {expected:?}"))
+    Err(format!(
+        "a consumer of committed records got {read:?}, expected {expected:?}"
+    ))
 }
 
 /// Checks that a consumer that continues from any offset ends in the same state as one that reads
@@ -155,7 +183,12 @@ fn readers(
     let counts: BTreeSet<Offset> = counting.iter().map(|(record, _)| record.offset).collect();
     let there: BTreeSet<Offset> = found.iter().map(|(read, _)| read.offset).collect();
     for (key, (last, _)) in last {
-        let of_key = || counting.iter().map(|(record, _)| *record).filter(|r| r.key == *key);
+        let of_key = || {
+            counting
+                .iter()
+                .map(|(record, _)| *record)
+                .filter(|r| r.key == *key)
+        };
         if there.contains(&last.offset) {
             continue;
         }
@@ -174,8 +207,13 @@ fn readers(
     let aborted = strange.filter(|(read, _)| !counts.contains(&read.offset));
     // Aborted records may still be there, but only if their marker follows them.
     for (read, _) in aborted {
-        let at = model.history.iter().position(|b| b.base <= read.offset && read.offset < b.next());
-        let Some(batch) = at.and_then(|at| model.history.get(at)) else { continue };
+        let at = model
+            .history
+            .iter()
+            .position(|b| b.base <= read.offset && read.offset < b.next());
+        let Some(batch) = at.and_then(|at| model.history.get(at)) else {
+            continue;
+        };
         let marker = model.history.iter().find(|other| {
             other.base > batch.base
                 && other.control.is_some()
@@ -198,7 +236,9 @@ pub fn is_compact(model: &Model, found: &[Read], end: Offset) -> Result<(), Stri
 
     for (read, is_control) in found.iter().filter(|(read, _)| read.offset < end) {
         if !is_control && last.get(read.key.as_slice()) != Some(&read.offset) {
-            return Err(format!("{read:?} is left, although the log was compacted up to {end}"));
+            return Err(format!(
+                "{read:?} is left, although the log was compacted up to {end}"
+            ));
         }
     }
     Ok(())
@@ -207,7 +247,9 @@ pub fn is_compact(model: &Model, found: &[Read], end: Offset) -> Result<(), Stri
 /// Checks that the last batch of each producer is recognized as a duplicate.
 pub fn producers(log: &Log, model: &Model) -> Result<(), String> {
     for id in 0..6 {
-        let Some(last) = model.last_of(id) else { continue };
+        let Some(last) = model.last_of(id) else {
+            continue;
+        };
         match log.append_as_leader(&last.encode(), LeaderEpoch(0), AppendOrigin::Client) {
             Ok(info) if info.is_duplicate && info.first_offset == last.base => {}
             other => {
@@ -226,24 +268,42 @@ pub fn producers(log: &Log, model: &Model) -> Result<(), String> {
 pub fn lookups(log: &Log, found: &[Read], time: Timestamp, from: Offset) -> Result<(), String> {
     let end = log.log_end();
     let at = |read: &Read| (read.0.offset, read.0.timestamp);
-    let expected = found.iter().map(at).find(|(_, timestamp)| *timestamp >= time);
-    let result = log.offset_for_time(time, end).map_err(|error| error.to_string())?;
+    let expected = found
+        .iter()
+        .map(at)
+        .find(|(_, timestamp)| *timestamp >= time);
+    let result = log
+        .offset_for_time(time, end)
+        .map_err(|error| error.to_string())?;
     let result = result.map(|result| (result.offset, result.timestamp));
     if result != expected {
-        return Err(format!("a lookup of time {time} found {result:?}, expected {expected:?}"));
+        return Err(format!(
+            "a lookup of time {time} found {result:?}, expected {expected:?}"
+        ));
     }
 
     let greatest = found.iter().map(|(read, _)| read.timestamp).max();
-    let expected = found.iter().map(at).find(|(_, timestamp)| Some(*timestamp) == greatest);
+    let expected = found
+        .iter()
+        .map(at)
+        .find(|(_, timestamp)| Some(*timestamp) == greatest);
     let result = log.max_timestamp(end).map_err(|error| error.to_string())?;
     let result = result.map(|result| (result.offset, result.timestamp));
     if result != expected {
-        return Err(format!("the latest record is {result:?}, expected {expected:?}"));
+        return Err(format!(
+            "the latest record is {result:?}, expected {expected:?}"
+        ));
     }
 
     let read = contents(log, from, 300)?;
-    let read: Vec<&Read> = read.iter().filter(|(read, _)| read.offset >= from).collect();
-    let expected: Vec<&Read> = found.iter().filter(|(read, _)| read.offset >= from).collect();
+    let read: Vec<&Read> = read
+        .iter()
+        .filter(|(read, _)| read.offset >= from)
+        .collect();
+    let expected: Vec<&Read> = found
+        .iter()
+        .filter(|(read, _)| read.offset >= from)
+        .collect();
     if read != expected {
         return Err(format!(
             "a read from {from} returned {} records, expected {}",

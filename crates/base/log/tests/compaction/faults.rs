@@ -90,7 +90,9 @@ impl Trial {
         for n in 0..self.parts.len() {
             let part = &self.parts[n];
             // An interrupted truncation may still change what can be read.
-            let Some(log) = part.log.as_ref().filter(|_| part.cutting.is_none()) else { continue };
+            let Some(log) = part.log.as_ref().filter(|_| part.cutting.is_none()) else {
+                continue;
+            };
             check::holds(log, &part.model, self.env.clock.wall_ms())
                 .map_err(|what| format!("{} after a fault: {what}", part.dir_name()))?;
         }

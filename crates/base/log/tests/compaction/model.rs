@@ -43,7 +43,10 @@ impl Appended {
     /// Encodes the batch as a producer sends it.
     pub fn encode(&self) -> Vec<u8> {
         if let (Some(committed), Some(by)) = (self.control, self.by) {
-            let marker = EndTxnMarker { committed, coordinator_epoch: 3 };
+            let marker = EndTxnMarker {
+                committed,
+                coordinator_epoch: 3,
+            };
             let at = self.records[0].timestamp;
             let batch =
                 BatchBuilder::end_txn(marker, ProducerId(by.id), ProducerEpoch(0), at).unwrap();
@@ -106,7 +109,11 @@ impl Model {
     /// Whether the producer has a transaction without a marker.
     pub fn is_open(&self, id: i64) -> bool {
         let of = |batch: &&Appended| batch.by.is_some_and(|by| by.id == id);
-        self.history.iter().rev().find(of).is_some_and(|last| last.control.is_none())
+        self.history
+            .iter()
+            .rev()
+            .find(of)
+            .is_some_and(|last| last.control.is_none())
     }
 
     /// The first offset of the earliest open transaction.

@@ -32,13 +32,31 @@ pub enum Mutant {
 
 impl Mutant {
     pub const PLANTED: [(Mutant, &str); 8] = [
-        (Mutant::LoseLastRecord, "compact away the last record of a key"),
-        (Mutant::DropSwap, "undo a swap of segments after its point of no return"),
+        (
+            Mutant::LoseLastRecord,
+            "compact away the last record of a key",
+        ),
+        (
+            Mutant::DropSwap,
+            "undo a swap of segments after its point of no return",
+        ),
         (Mutant::KeepOldSegment, "keep a replaced segment"),
-        (Mutant::SwapBeforeSync, "swap in a segment before it is synced"),
-        (Mutant::SkipDirSync, "swap segments without syncing the directory"),
-        (Mutant::CountRefused, "count appends that a full disk refused"),
-        (Mutant::AcknowledgeDuringStall, "acknowledge records appended while a compaction stalled"),
+        (
+            Mutant::SwapBeforeSync,
+            "swap in a segment before it is synced",
+        ),
+        (
+            Mutant::SkipDirSync,
+            "swap segments without syncing the directory",
+        ),
+        (
+            Mutant::CountRefused,
+            "count appends that a full disk refused",
+        ),
+        (
+            Mutant::AcknowledgeDuringStall,
+            "acknowledge records appended while a compaction stalled",
+        ),
         (Mutant::SkipForReader, "skip a record for a stalled reader"),
     ];
 

@@ -149,7 +149,10 @@ fn check_read(before: &[Read], read: &[Read], after: &[Read], from: Offset) -> R
         (after, read, "missed a record that still exists"),
     ] {
         let all: BTreeMap<Offset, &Read> = all.iter().map(|read| (read.0.offset, read)).collect();
-        if let Some(strange) = some.iter().find(|read| all.get(&read.0.offset) != Some(read)) {
+        if let Some(strange) = some
+            .iter()
+            .find(|read| all.get(&read.0.offset) != Some(read))
+        {
             let what = format!("a reader that was behind from {from} {fault}: {strange:?}");
             return Err(Stop::Wrong(what));
         }

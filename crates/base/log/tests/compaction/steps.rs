@@ -23,7 +23,9 @@ impl Trial {
     pub fn append(&mut self, n: usize) -> Result<(), Stop> {
         let base = self.parts[n].model.end();
         let now = self.env.clock.wall_ms();
-        self.sim.clock.advance(Duration::from_millis(self.dice(2000)));
+        self.sim
+            .clock
+            .advance(Duration::from_millis(self.dice(2000)));
         let mut batch = Appended {
             base,
             records: Vec::new(),
@@ -44,22 +46,33 @@ impl Trial {
             // Producers 0 to 3 are idempotent. Producers 4 and 5 write transactions.
             id @ 0..=3 => {
                 let id = i64::try_from(id).unwrap();
-                batch.by = Some(By { id, sequence: self.parts[n].model.next_sequence(id) });
+                batch.by = Some(By {
+                    id,
+                    sequence: self.parts[n].model.next_sequence(id),
+                });
             }
             which @ 4..=7 => {
                 let id = 4 + i64::try_from(which % 2).unwrap();
                 batch.transactional = true;
-                batch.by = Some(By { id, sequence: self.parts[n].model.next_sequence(id) });
+                batch.by = Some(By {
+                    id,
+                    sequence: self.parts[n].model.next_sequence(id),
+                });
                 if self.parts[n].model.is_open(id) && self.dice(2) == 0 {
                     let committed = self.dice(2) == 0;
                     batch.control = Some(committed);
-                    self.work.count("transactions aborted", u64::from(!committed));
+                    self.work
+                        .count("transactions aborted", u64::from(!committed));
                 }
             }
             _ => {}
         }
 
-        let count = if batch.control.is_some() { 1 } else { 1 + self.dice(5) };
+        let count = if batch.control.is_some() {
+            1
+        } else {
+            1 + self.dice(5)
+        };
         for delta in 0..count {
             self.counter += 1;
             let width = usize::try_from(self.dice(60)).unwrap();
@@ -73,7 +86,12 @@ impl Trial {
             });
         }
 
-        self.note(|| format!("{n}: append {base} x{count} {:?} {:?}", batch.by, batch.control));
+        self.note(|| {
+            format!(
+                "{n}: append {base} x{count} {:?} {:?}",
+                batch.by, batch.control
+            )
+        });
         self.parts[n].model.uncertain = Some(batch.clone());
         let log = self.log(n);
         let bytes = batch.encode();
@@ -84,7 +102,9 @@ impl Trial {
         })?;
         self.parts[n].model.uncertain = None;
         if info.is_duplicate || info.first_offset != base {
-            return Err(Stop::Wrong(format!("appending {batch:?} returned {info:?}")));
+            return Err(Stop::Wrong(format!(
+                "appending {batch:?} returned {info:?}"
+            )));
         }
 
         self.parts[n].model.history.push(batch);
@@ -114,7 +134,9 @@ impl Trial {
     }
 
     pub fn retain(&mut self, n: usize) -> Result<(), Stop> {
-        self.sim.clock.advance(Duration::from_millis(self.dice(60_000)));
+        self.sim
+            .clock
+            .advance(Duration::from_millis(self.dice(60_000)));
         let log = self.log(n);
         let report = self.ok(log.apply_retention())?;
         self.note(|| format!("{n}: retention: {report:?}"));
@@ -142,7 +164,11 @@ impl Trial {
     pub fn begin_compaction(&mut self, n: usize) -> Planned {
         let log = self.log(n);
         let durable = log.durable_end();
-        let limit = if self.dice(3) == 0 { self.pick(log.log_start(), durable) } else { durable };
+        let limit = if self.dice(3) == 0 {
+            self.pick(log.log_start(), durable)
+        } else {
+            durable
+        };
         let model = &mut self.parts[n].model;
         model.limit = model.limit.max(limit);
 
@@ -151,12 +177,18 @@ impl Trial {
             load_factor: 0.9,
         };
         self.compacting = true;
-        Planned { limit, config, segments: log.segment_count() }
+        Planned {
+            limit,
+            config,
+            segments: log.segment_count(),
+        }
     }
 
     pub fn compact(&mut self, n: usize) -> Result<(), Stop> {
         let planned = self.begin_compaction(n);
-        let result = self.log(n).compact(planned.limit, &planned.config, &Unthrottled);
+        let result = self
+            .log(n)
+            .compact(planned.limit, &planned.config, &Unthrottled);
         self.end_compaction(n, &planned, result)
     }
 
@@ -192,8 +224,12 @@ impl Trial {
         self.promise(n, log.durable_end());
         let Some(done) = done else { return Ok(()) };
         self.work.count("compactions", 1);
-        self.work.count("records removed", u64::from(done.bytes_after < done.bytes_before));
-        self.work.count("merges", u64::from(log.segment_count() < planned.segments));
+        self.work.count(
+            "records removed",
+            u64::from(done.bytes_after < done.bytes_before),
+        );
+        self.work
+            .count("merges", u64::from(log.segment_count() < planned.segments));
 
         let is_part = done.segments_after > 0 && done.end_offset < limit;
         self.work.count("compactions in part", u64::from(is_part));

@@ -15,7 +15,10 @@ fn config() -> LogConfig {
     LogConfig {
         segment_bytes: 700,
         index_interval_bytes: 100,
-        cleanup: CleanupPolicy { delete: false, compact: true },
+        cleanup: CleanupPolicy {
+            delete: false,
+            compact: true,
+        },
         ..LogConfig::default()
     }
 }
@@ -35,8 +38,12 @@ fn filled(sim: &Sim) -> (LogDir, std::sync::Arc<log::Log>) {
         let value = format!("value {n:04}");
         let now = Timestamp(sim.env().clock.wall_ms());
         builder.push(now, Some(key.as_bytes()), Some(value.as_bytes()), &[]);
-        log.append_as_leader(&builder.build().unwrap(), LeaderEpoch(0), AppendOrigin::Client)
-            .unwrap();
+        log.append_as_leader(
+            &builder.build().unwrap(),
+            LeaderEpoch(0),
+            AppendOrigin::Client,
+        )
+        .unwrap();
     }
 
     log.commit().unwrap();
@@ -56,7 +63,11 @@ fn a_crash_during_a_swap_leaves_either_the_old_or_the_new_segments() {
             let sim = Sim::new(step);
             let (dir, log) = filled(&sim);
             sim.disk.stop_at(step);
-            let run = log.compact(log.durable_end(), &CompactionConfig::default(), &Unthrottled);
+            let run = log.compact(
+                log.durable_end(),
+                &CompactionConfig::default(),
+                &Unthrottled,
+            );
             done = run.is_ok();
             drop((dir, log));
             sim.disk.crash(loss);
@@ -67,13 +78,23 @@ fn a_crash_during_a_swap_leaves_either_the_old_or_the_new_segments() {
             let found = contents(&log, Offset::ZERO, 5000)
                 .unwrap_or_else(|what| panic!("step {step}, {loss:?}: {what}"));
             // The keys are written in turn, so the last ten records have one of each.
-            let last: Vec<Offset> =
-                found.iter().rev().take(10).rev().map(|(read, _)| read.offset).collect();
+            let last: Vec<Offset> = found
+                .iter()
+                .rev()
+                .take(10)
+                .rev()
+                .map(|(read, _)| read.offset)
+                .collect();
             let expected: Vec<Offset> = (50..60).map(Offset).collect();
             assert_eq!(last, expected, "step {step}, {loss:?}");
             finished += u64::from(found.len() < 60);
             // The log can still be compacted.
-            log.compact(log.durable_end(), &CompactionConfig::default(), &Unthrottled).unwrap();
+            log.compact(
+                log.durable_end(),
+                &CompactionConfig::default(),
+                &Unthrottled,
+            )
+            .unwrap();
             let left = contents(&log, Offset::ZERO, 5000).unwrap().len();
             assert!(left < 30, "step {step}, {loss:?}: {left} records are left");
         }
@@ -82,5 +103,8 @@ fn a_crash_during_a_swap_leaves_either_the_old_or_the_new_segments() {
             break;
         }
     }
-    assert!(finished > 0 && crashes > 100, "{crashes} crashes, {finished} found compacted");
+    assert!(
+        finished > 0 && crashes > 100,
+        "{crashes} crashes, {finished} found compacted"
+    );
 }

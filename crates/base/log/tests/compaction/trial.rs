@@ -45,7 +45,10 @@ pub fn run(seed: u64, mutant: Mutant, verbose: bool) -> Result<Work, String> {
         });
     }
 
-    trial.machine.work.count("partitions", trial.parts.len() as u64);
+    trial
+        .machine
+        .work
+        .count("partitions", trial.parts.len() as u64);
     for life in 0..LIVES {
         trial.note(|| format!("--- life {life}"));
         trial.plan_the_end();
@@ -123,7 +126,13 @@ impl Trial {
 
         let journal = self.journal_config();
         // If opening fails, nothing is running yet that could continue.
-        let dir = self.ok(LogDir::open_with(&self.env, Path::new(LOG_DIR), 1, None, journal))?;
+        let dir = self.ok(LogDir::open_with(
+            &self.env,
+            Path::new(LOG_DIR),
+            1,
+            None,
+            journal,
+        ))?;
         if self.dice(2) == 0 {
             dir.set_reserve(Some(0));
         }
@@ -133,7 +142,10 @@ impl Trial {
                 segment_bytes: 600 + u32::try_from(self.dice(2500)).unwrap(),
                 index_interval_bytes: 64 + u32::try_from(self.dice(400)).unwrap(),
                 segment_ms: 30_000,
-                cleanup: CleanupPolicy { delete: false, compact: self.parts[n].is_compacted },
+                cleanup: CleanupPolicy {
+                    delete: false,
+                    compact: self.parts[n].is_compacted,
+                },
                 delete_retention_ms: DELETE_RETENTION_MS.unsigned_abs(),
                 file_delete_delay_ms: self.dice(2) * 1000,
                 preallocate_bytes: 0,
@@ -152,7 +164,11 @@ impl Trial {
         let part = &self.parts[n];
         let now = self.env.clock.wall_ms();
         check::holds(&self.log(n), &part.model, now).map_err(|what| {
-            Stop::Wrong(format!("{}: {what} (files: {})", part.dir_name(), self.files(n)))
+            Stop::Wrong(format!(
+                "{}: {what} (files: {})",
+                part.dir_name(),
+                self.files(n)
+            ))
         })
     }
 
@@ -235,7 +251,10 @@ impl Trial {
         let faults = self.sim.disk.faults_delivered();
         let is_sound = faults == 0 && !self.was_squeezed && !self.sim.disk.stopped();
         if is_sound && errors::any() {
-            return Err(format!("there are ERROR lines, but nothing failed: {:?}", errors::take()));
+            return Err(format!(
+                "there are ERROR lines, but nothing failed: {:?}",
+                errors::take()
+            ));
         }
 
         errors::take();
@@ -262,7 +281,11 @@ impl Trial {
             self.recover(std::mem::take(&mut half_cut))
                 .map_err(|stop| stop.describe(&format!("recovery (again: {again})")))?;
             // Recovery itself must leave a state that survives another crash.
-            self.die(if again { CrashLoss::Nothing } else { CrashLoss::Everything });
+            self.die(if again {
+                CrashLoss::Nothing
+            } else {
+                CrashLoss::Everything
+            });
         }
 
         if errors::any() {
@@ -289,7 +312,13 @@ impl Trial {
 
     pub fn files(&self, n: usize) -> String {
         let dir = Path::new(LOG_DIR).join(self.parts[n].dir_name());
-        let Ok(entries) = self.env.disk.read_dir(&dir) else { return "none".to_owned() };
-        entries.into_iter().map(|entry| entry.name).collect::<Vec<_>>().join(", ")
+        let Ok(entries) = self.env.disk.read_dir(&dir) else {
+            return "none".to_owned();
+        };
+        entries
+            .into_iter()
+            .map(|entry| entry.name)
+            .collect::<Vec<_>>()
+            .join(", ")
     }
 }

@@ -18,8 +18,13 @@ pub fn encode(batch: &Appended, codec: Codec) -> Vec<u8> {
         let epoch = ProducerEpoch(by.epoch);
         if batch.is_marker() {
             let committed = batch.kind == Kind::Commit;
-            let marker = EndTxnMarker { committed, coordinator_epoch: 1 };
-            return BatchBuilder::end_txn(marker, id, epoch, batch.timestamps[0]).unwrap().to_vec();
+            let marker = EndTxnMarker {
+                committed,
+                coordinator_epoch: 1,
+            };
+            return BatchBuilder::end_txn(marker, id, epoch, batch.timestamps[0])
+                .unwrap()
+                .to_vec();
         }
         builder = builder.producer(id, epoch, by.sequence);
     }
@@ -36,16 +41,31 @@ pub fn encode(batch: &Appended, codec: Codec) -> Vec<u8> {
 
 /// Encodes a batch as a leader sends it to a follower.
 pub fn encode_copy(batch: &Appended, codec: Codec) -> Vec<u8> {
-    let whole = if batch.is_marker() { batch.clone() } else { batch.whole() };
+    let whole = if batch.is_marker() {
+        batch.clone()
+    } else {
+        batch.whole()
+    };
     let bytes = encode(&whole, Codec::None);
     let whole = Batch::parse(&bytes).unwrap();
-    let header = BatchHeader { base_offset: batch.base, leader_epoch: batch.epoch, ..whole.header };
+    let header = BatchHeader {
+        base_offset: batch.base,
+        leader_epoch: batch.epoch,
+        ..whole.header
+    };
     if batch.deltas.is_empty() {
-        let header = BatchHeader { record_count: 0, ..header };
+        let header = BatchHeader {
+            record_count: 0,
+            ..header
+        };
         return recompress_section(&Batch { header, bytes: &[] }, Codec::None, None, &[]).unwrap();
     }
 
-    let codec = if batch.is_marker() { Codec::None } else { codec };
+    let codec = if batch.is_marker() {
+        Codec::None
+    } else {
+        codec
+    };
     let mut copy = BatchBuilder::new(codec)
         .base_offset(batch.base)
         .leader_epoch(batch.epoch)
@@ -131,7 +151,11 @@ pub fn contents_to(
                 let record = record.map_err(|error| error.to_string())?;
                 if header.attributes.is_control() {
                     let marker = EndTxnMarker::parse(&record).map_err(|error| error.to_string())?;
-                    read.kind = if marker.committed { Kind::Commit } else { Kind::Abort };
+                    read.kind = if marker.committed {
+                        Kind::Commit
+                    } else {
+                        Kind::Abort
+                    };
                     read.values.push(String::new());
                 } else {
                     let value = String::from_utf8_lossy(record.value.unwrap_or_default());
@@ -171,7 +195,9 @@ pub fn recovered(log: &Log, model: &mut Model) -> Result<(), String> {
     let end = log.log_end();
     if end < model.acknowledged {
         let promised = model.acknowledged;
-        return Err(format!("acknowledged up to {promised}, but the log ends at {end}"));
+        return Err(format!(
+            "acknowledged up to {promised}, but the log ends at {end}"
+        ));
     }
 
     if start < model.log_start_min || start > model.log_start_max {
@@ -242,13 +268,20 @@ pub fn transactions(
         ));
     }
 
-    let found = log.aborted_transactions(from, stable).map_err(|error| error.to_string())?;
-    let found: Vec<_> =
-        found.iter().map(|it| (it.producer_id.0, it.first_offset, it.marker_offset)).collect();
-    let aborted = model.transactions().into_iter().filter_map(|it| match it.end {
-        Some((marker, Kind::Abort)) => Some((it.producer, it.first, marker)),
-        _ => None,
-    });
+    let found = log
+        .aborted_transactions(from, stable)
+        .map_err(|error| error.to_string())?;
+    let found: Vec<_> = found
+        .iter()
+        .map(|it| (it.producer_id.0, it.first_offset, it.marker_offset))
+        .collect();
+    let aborted = model
+        .transactions()
+        .into_iter()
+        .filter_map(|it| match it.end {
+            Some((marker, Kind::Abort)) => Some((it.producer, it.first, marker)),
+            _ => None,
+        });
     let is_here = |(_, first, marker): &(i64, Offset, Offset)| {
         from < stable && *first < stable && *marker >= from
     };
@@ -276,7 +309,11 @@ pub fn transactions(
 
     let offsets = |batch: &Appended| {
         let base = batch.base;
-        batch.deltas.iter().map(move |delta| base.plus(i64::from(*delta))).collect::<Vec<_>>()
+        batch
+            .deltas
+            .iter()
+            .map(move |delta| base.plus(i64::from(*delta)))
+            .collect::<Vec<_>>()
     };
     let expected: Vec<Offset> = model
         .history
@@ -288,7 +325,9 @@ pub fn transactions(
 
     let found = committed(log, from, stable, 900)?;
     if found != expected {
-        return Err(format!("committed records are at {found:?}, expected {expected:?}"));
+        return Err(format!(
+            "committed records are at {found:?}, expected {expected:?}"
+        ));
     }
     Ok(())
 }
@@ -296,10 +335,16 @@ pub fn transactions(
 /// Checks that the log contains exactly the batches that were written.
 pub fn matches(log: &Log, model: &Model, bytes_max: usize) -> Result<(), String> {
     let found = contents(log, log.log_start(), bytes_max)?;
-    let expected: Vec<&Appended> =
-        model.history.iter().filter(|batch| batch.next() > log.log_start()).collect();
+    let expected: Vec<&Appended> = model
+        .history
+        .iter()
+        .filter(|batch| batch.next() > log.log_start())
+        .collect();
     if found.iter().ne(expected.iter().copied()) {
-        let differs = found.iter().zip(&expected).position(|(found, expected)| found != *expected);
+        let differs = found
+            .iter()
+            .zip(&expected)
+            .position(|(found, expected)| found != *expected);
         return Err(format!(
             "read {} batches, but {} were written; first difference: read {:?}, written {:?}",
             found.len(),
@@ -316,7 +361,10 @@ pub fn durable(log: &Log, model: &Model) -> Result<(), String> {
     let start = log.log_start();
     let end = log.durable_end();
     let found = contents_to(log, start, end, usize::MAX)?;
-    let expected = model.history.iter().filter(|batch| batch.next() > start && batch.base < end);
+    let expected = model
+        .history
+        .iter()
+        .filter(|batch| batch.next() > start && batch.base < end);
     if found.iter().eq(expected) {
         return Ok(());
     }
@@ -328,7 +376,11 @@ pub fn durable(log: &Log, model: &Model) -> Result<(), String> {
 }
 
 fn epochs(log: &Log, model: &Model) -> Result<(), String> {
-    for batch in model.history.iter().filter(|batch| batch.base >= log.log_start()) {
+    for batch in model
+        .history
+        .iter()
+        .filter(|batch| batch.base >= log.log_start())
+    {
         let known = log.epoch_for_offset(batch.base);
         if known != Some(batch.epoch) {
             return Err(format!(
@@ -344,7 +396,9 @@ fn epochs(log: &Log, model: &Model) -> Result<(), String> {
 /// that a gap in the sequence is refused.
 pub fn producers(log: &Log, model: &Model) -> Result<(), String> {
     for id in 0..4 {
-        let Some(last) = model.of_producer(id).next_back() else { continue };
+        let Some(last) = model.of_producer(id).next_back() else {
+            continue;
+        };
         let last_epoch = last.producer.map(|by| by.epoch);
         let known = model
             .of_producer(id)
@@ -379,10 +433,16 @@ pub fn producers(log: &Log, model: &Model) -> Result<(), String> {
             by.sequence = sequence::add(by.sequence, last.span + 1);
         }
 
-        match log.append_as_leader(&encode(&gap, Codec::None), model.epoch, AppendOrigin::Client) {
+        match log.append_as_leader(
+            &encode(&gap, Codec::None),
+            model.epoch,
+            AppendOrigin::Client,
+        ) {
             Err(AppendError::OutOfOrderSequence { .. }) => {}
             other => {
-                return Err(format!("a gap in the sequence of producer {id} returned {other:?}"));
+                return Err(format!(
+                    "a gap in the sequence of producer {id} returned {other:?}"
+                ));
             }
         }
     }
@@ -397,17 +457,24 @@ pub fn times(log: &Log, model: &Model, at: Timestamp) -> Result<(), String> {
             .history
             .iter()
             .flat_map(|batch| {
-                let offsets = batch.deltas.iter().map(|delta| batch.base.plus(i64::from(*delta)));
+                let offsets = batch
+                    .deltas
+                    .iter()
+                    .map(|delta| batch.base.plus(i64::from(*delta)));
                 offsets.zip(batch.timestamps.iter().copied())
             })
             .filter(|(offset, _)| *offset >= log.log_start())
     };
 
     let expected = records().find(|(_, timestamp)| *timestamp >= at);
-    let found = log.offset_for_time(at, end).map_err(|error| error.to_string())?;
+    let found = log
+        .offset_for_time(at, end)
+        .map_err(|error| error.to_string())?;
     let found = found.map(|found| (found.offset, found.timestamp));
     if found != expected {
-        return Err(format!("a lookup of time {at} found {found:?}, expected {expected:?}"));
+        return Err(format!(
+            "a lookup of time {at} found {found:?}, expected {expected:?}"
+        ));
     }
 
     let greatest = records().map(|(_, timestamp)| timestamp).max();
@@ -415,7 +482,9 @@ pub fn times(log: &Log, model: &Model, at: Timestamp) -> Result<(), String> {
     let found = log.max_timestamp(end).map_err(|error| error.to_string())?;
     let found = found.map(|found| (found.offset, found.timestamp));
     if found != expected {
-        return Err(format!("the latest record is {found:?}, expected {expected:?}"));
+        return Err(format!(
+            "the latest record is {found:?}, expected {expected:?}"
+        ));
     }
     Ok(())
 }

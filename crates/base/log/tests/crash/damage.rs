@@ -32,7 +32,11 @@ fn files(disk: &dyn env::Disk, path: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in disk.read_dir(path).unwrap_or_default() {
         let path = path.join(&entry.name);
-        if entry.is_dir { found.extend(files(disk, &path)) } else { found.push(path) }
+        if entry.is_dir {
+            found.extend(files(disk, &path))
+        } else {
+            found.push(path)
+        }
     }
     found
 }
@@ -60,7 +64,13 @@ fn unproven_position(disk: &dyn env::Disk) -> Option<(PathBuf, u64)> {
 /// If a valid journal entry begins here, returns its number and how many entries right before it
 /// were still being written.
 fn valid_entry(bytes: &[u8]) -> Option<(u64, u64)> {
-    let number = |from: usize| bytes.get(from..from + 4)?.try_into().map(u32::from_be_bytes).ok();
+    let number = |from: usize| {
+        bytes
+            .get(from..from + 4)?
+            .try_into()
+            .map(u32::from_be_bytes)
+            .ok()
+    };
     let len = usize::try_from(number(24)?).ok()?;
     let is_whole =
         number(0)? == 0x574a_0001 && number(4)? == records::crc::crc32c(bytes.get(8..len)?);
@@ -89,13 +99,24 @@ impl Trial {
     /// Damages a copy of the disk and checks what the log makes of it.
     pub fn damage(&mut self, ends: DurableEnds) -> Result<(), String> {
         let disk = Arc::new(self.sim.disk.duplicate());
-        let env = Env { disk: disk.clone(), ..self.env.clone() };
-        let Some(FileDamage { what, is_like_a_crash, is_flip }) = self.damage_file(&disk) else {
+        let env = Env {
+            disk: disk.clone(),
+            ..self.env.clone()
+        };
+        let Some(FileDamage {
+            what,
+            is_like_a_crash,
+            is_flip,
+        }) = self.damage_file(&disk)
+        else {
             return Ok(());
         };
 
         let is_like_a_crash = is_like_a_crash && ends == DurableEnds::MaybeOutdated;
-        self.work.count("damages after a kill", u64::from(ends == DurableEnds::Current));
+        self.work.count(
+            "damages after a kill",
+            u64::from(ends == DurableEnds::Current),
+        );
         self.note(|| format!("damage: {what}"));
         self.work.count("damages", 1);
         errors::take();
@@ -107,7 +128,14 @@ impl Trial {
             })
             .map_err(|fault| format!("{what}: {fault}"))?;
         let silent = errors::take().is_empty() && !told;
-        self.work.count(if silent { "damages without effect" } else { "damages reported" }, 1);
+        self.work.count(
+            if silent {
+                "damages without effect"
+            } else {
+                "damages reported"
+            },
+            1,
+        );
         Ok(())
     }
 
@@ -115,7 +143,10 @@ impl Trial {
     fn check_without_index(&mut self, disk: &Arc<SimDisk>) -> Result<(), String> {
         self.work.count("damaged lists", 1);
         disk.crash(CrashLoss::Nothing);
-        let env = Env { disk: disk.clone(), ..self.env.clone() };
+        let env = Env {
+            disk: disk.clone(),
+            ..self.env.clone()
+        };
         let dir = LogDir::open_with(&env, Path::new(LOG_DIR), 1, None, self.journal_config());
         let dir = dir.map_err(|error| error.to_string())?;
 
@@ -146,7 +177,11 @@ impl Trial {
             file.set_len(left).ok()?;
             let what = format!("{} truncated from {len} to {left} bytes", path.display());
             let is_like_a_crash = unproven.is_some_and(|(of, _)| of == *path);
-            return Some(FileDamage { what, is_like_a_crash, is_flip: false });
+            return Some(FileDamage {
+                what,
+                is_like_a_crash,
+                is_flip: false,
+            });
         }
 
         // Prefer the start, because most of a journal file is zeros that are never read.
@@ -155,10 +190,16 @@ impl Trial {
         let unproven = unproven_position(disk);
         disk.flip_bit(path, position, bit);
 
-        let what =
-            format!("flipped bit {bit} of byte {position} in {} ({len} bytes)", path.display());
+        let what = format!(
+            "flipped bit {bit} of byte {position} in {} ({len} bytes)",
+            path.display()
+        );
         let is_like_a_crash = unproven.is_some_and(|(of, from)| of == *path && from <= position);
-        Some(FileDamage { what, is_like_a_crash, is_flip: true })
+        Some(FileDamage {
+            what,
+            is_like_a_crash,
+            is_flip: true,
+        })
     }
 
     /// Opens the damaged logs and checks them. Returns whether damage was reported.
@@ -169,7 +210,9 @@ impl Trial {
         };
         // An entry with a flipped bit is still there, unlike the lost end of a file.
         let journal = files(&*env.disk, &Path::new(LOG_DIR).join("journal"));
-        let has_copy = journal.iter().any(|path| path.to_string_lossy().ends_with(".torn"));
+        let has_copy = journal
+            .iter()
+            .any(|path| path.to_string_lossy().ends_with(".torn"));
         let silent = silent && (has_copy || !is_flip);
 
         let mut told = false;
@@ -181,7 +224,12 @@ impl Trial {
                 let id = Uuid::from_u128(part.topic_id);
                 Log::open(env, &path, id, config, false, Offset::ZERO).map(Arc::new)
             } else {
-                dir.open_log(&part.topic, part.number, Uuid::from_u128(part.topic_id), config)
+                dir.open_log(
+                    &part.topic,
+                    part.number,
+                    Uuid::from_u128(part.topic_id),
+                    config,
+                )
             };
 
             told |= match opened {
@@ -208,7 +256,9 @@ fn check_offsets_not_reused(log: &Log, part: &Part) -> Result<(), String> {
         return Ok(());
     }
     let name = format!("{}-{}", part.topic, part.number);
-    Err(format!("{name} ends at {end}, but offsets up to {proven} are known to be used"))
+    Err(format!(
+        "{name} ends at {end}, but offsets up to {proven} are known to be used"
+    ))
 }
 
 fn check_names_file(error: &str) -> Result<bool, String> {
@@ -225,13 +275,16 @@ fn check_log(log: &Log, part: &Part, silent: bool) -> Result<bool, String> {
     let mut model: Model = part.model.clone();
     model.history.append(&mut model.uncertain);
     let name = format!("{}-{}", part.topic, part.number);
-    log.scrub(&Unthrottled).map_err(|error| format!("{name} cannot be examined: {error}"))?;
+    log.scrub(&Unthrottled)
+        .map_err(|error| format!("{name} cannot be examined: {error}"))?;
 
     let damages = log.damaged_ranges();
     let found = check::undamaged(log)
         .map_err(|error| format!("{name}: {error}, with the damage {damages:?}"))?;
     if !damages.is_empty() && !errors::any() {
-        return Err(format!("{name} is damaged, and nobody was told: {damages:?}"));
+        return Err(format!(
+            "{name} is damaged, and nobody was told: {damages:?}"
+        ));
     }
 
     let mut told = !damages.is_empty();
@@ -239,14 +292,22 @@ fn check_log(log: &Log, part: &Part, silent: bool) -> Result<bool, String> {
     let is_moved = |written: &Appended, found: &Appended| {
         let base = found.base;
         let epoch = found.epoch;
-        part.is_compacted && Appended { base, epoch, ..written.clone() } == *found
+        part.is_compacted
+            && Appended {
+                base,
+                epoch,
+                ..written.clone()
+            } == *found
     };
 
     for batch in &found {
         // The checksum does not cover the leader epoch, and recovery trusts it.
         let same = |written: &&Appended| {
             let epoch = batch.epoch;
-            Appended { epoch, ..(*written).clone() } == *batch
+            Appended {
+                epoch,
+                ..(*written).clone()
+            } == *batch
         };
         if model.history.iter().any(|written| same(&written)) {
             continue;
@@ -255,7 +316,9 @@ fn check_log(log: &Log, part: &Part, silent: bool) -> Result<bool, String> {
             continue;
         }
         if !model.gone.iter().any(|written| same(&written)) {
-            return Err(format!("{name} contains a batch that nobody wrote: {batch:?}"));
+            return Err(format!(
+                "{name} contains a batch that nobody wrote: {batch:?}"
+            ));
         }
 
         if !silent && !errors::any() {
@@ -283,8 +346,11 @@ fn check_log(log: &Log, part: &Part, silent: bool) -> Result<bool, String> {
                 .iter()
                 .any(|range| range.start_offset <= base && written.next() <= range.end_offset)
         };
-        let is_found =
-            || found.iter().any(|batch| batch.base == written.base || is_moved(written, batch));
+        let is_found = || {
+            found
+                .iter()
+                .any(|batch| batch.base == written.base || is_moved(written, batch))
+        };
         if is_due && !is_damaged(written.base) && !is_found() && !silent && !errors::any() {
             return Err(format!("{name} lacks {written:?}, and nobody was told"));
         }

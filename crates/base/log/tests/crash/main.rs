@@ -71,16 +71,27 @@ const TRIALS_OF_MUTANT: u64 = 400;
 
 #[test]
 fn nothing_acknowledged_is_lost_and_no_torn_record_shows() {
-    runner::trials("CRASH", TRIALS, &ALL, |seed, verbose| trial::run(seed, Mutant::None, verbose));
+    runner::trials("CRASH", TRIALS, &ALL, |seed, verbose| {
+        trial::run(seed, Mutant::None, verbose)
+    });
 }
 
 /// Each of these seeds found a bug, and is beyond those of an ordinary run.
 #[test]
 fn rare_seeds_pass() {
     for (seed, story) in [
-        (42_143, "a log came to rest, was opened again, and dropped its segments"),
-        (55_491, "a recovery relied on a snapshot that a killed process had not synced"),
-        (82_097, "a damaged batch before a gap hid the valid batches after the durable end"),
+        (
+            42_143,
+            "a log came to rest, was opened again, and dropped its segments",
+        ),
+        (
+            55_491,
+            "a recovery relied on a snapshot that a killed process had not synced",
+        ),
+        (
+            82_097,
+            "a damaged batch before a gap hid the valid batches after the durable end",
+        ),
     ] {
         if let Err(what) = runner::one(|| trial::run(seed, Mutant::None, false)) {
             panic!("seed {seed}, where {story}: {what}");

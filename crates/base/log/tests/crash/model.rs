@@ -60,7 +60,10 @@ impl Appended {
 
     /// The batch as the producer sent it, before compaction.
     pub fn whole(&self) -> Appended {
-        let mut whole = Appended { deltas: (0..self.span).collect(), ..self.clone() };
+        let mut whole = Appended {
+            deltas: (0..self.span).collect(),
+            ..self.clone()
+        };
         whole.values = vec!["gone".to_owned(); whole.deltas.len()];
         whole.timestamps = vec![Timestamp(1); whole.deltas.len()];
         for (at, delta) in self.deltas.iter().enumerate() {
@@ -107,7 +110,11 @@ impl Model {
 
     /// The end of the last batch that ends at or before `offset`.
     pub fn end_before(&self, offset: Offset) -> Offset {
-        let batch = self.history.iter().rev().find(|batch| batch.next() <= offset);
+        let batch = self
+            .history
+            .iter()
+            .rev()
+            .find(|batch| batch.next() <= offset);
         batch.map_or(self.origin, Appended::next)
     }
 
@@ -136,27 +143,41 @@ impl Model {
                 Kind::Commit | Kind::Abort => {
                     let end = Some((batch.base, batch.kind));
                     let first = open.remove(&by.id);
-                    all.extend(first.map(|first| Transaction { producer: by.id, first, end }));
+                    all.extend(first.map(|first| Transaction {
+                        producer: by.id,
+                        first,
+                        end,
+                    }));
                 }
             }
         }
 
         let left = open.into_iter();
-        all.extend(left.map(|(producer, first)| Transaction { producer, first, end: None }));
+        all.extend(left.map(|(producer, first)| Transaction {
+            producer,
+            first,
+            end: None,
+        }));
         all
     }
 
     /// Where readers of committed records have to stop.
     pub fn last_stable(&self, high_watermark: Offset, log_start: Offset) -> Offset {
         let is_unstable = |transaction: &Transaction| {
-            transaction.end.is_none_or(|(marker, _)| marker >= high_watermark)
+            transaction
+                .end
+                .is_none_or(|(marker, _)| marker >= high_watermark)
         };
         let unstable = self.transactions().into_iter().filter(is_unstable);
         let first = unstable.map(|transaction| transaction.first).min();
-        first.map_or(high_watermark, |first| first.max(log_start).min(high_watermark))
+        first.map_or(high_watermark, |first| {
+            first.max(log_start).min(high_watermark)
+        })
     }
 
     pub fn of_producer(&self, id: i64) -> impl DoubleEndedIterator<Item = &Appended> {
-        self.history.iter().filter(move |batch| batch.producer.is_some_and(|by| by.id == id))
+        self.history
+            .iter()
+            .filter(move |batch| batch.producer.is_some_and(|by| by.id == id))
     }
 }

@@ -35,13 +35,31 @@ pub enum Mutant {
 
 impl Mutant {
     pub const PLANTED: [(Mutant, &str); 8] = [
-        (Mutant::AcknowledgeAtAppend, "acknowledge records that are only appended"),
-        (Mutant::AcknowledgeBeforeSync, "acknowledge before the journal is synced"),
+        (
+            Mutant::AcknowledgeAtAppend,
+            "acknowledge records that are only appended",
+        ),
+        (
+            Mutant::AcknowledgeBeforeSync,
+            "acknowledge before the journal is synced",
+        ),
         (Mutant::SkipDirSync, "skip the sync of directories"),
-        (Mutant::ReuseJournalEarly, "reuse a journal file before the segments are synced"),
-        (Mutant::TrustUnclean, "trust partitions that were not closed cleanly"),
-        (Mutant::CutAtDamage, "truncate at any damage, durable or not"),
-        (Mutant::CutAtGap, "truncate a copy of a compacted log at a gap"),
+        (
+            Mutant::ReuseJournalEarly,
+            "reuse a journal file before the segments are synced",
+        ),
+        (
+            Mutant::TrustUnclean,
+            "trust partitions that were not closed cleanly",
+        ),
+        (
+            Mutant::CutAtDamage,
+            "truncate at any damage, durable or not",
+        ),
+        (
+            Mutant::CutAtGap,
+            "truncate a copy of a compacted log at a gap",
+        ),
         (
             Mutant::AcknowledgeDuringStall,
             "acknowledge records that were appended while a sync stalled",
@@ -79,16 +97,26 @@ impl Trial {
     /// Makes the catalogue claim that the partition was closed cleanly with its current files. Does
     /// this only if there is a single partition, because the same state is written for all.
     pub fn claim_rest(&self) -> io::Result<()> {
-        let [part] = &self.parts[..] else { return Ok(()) };
+        let [part] = &self.parts[..] else {
+            return Ok(());
+        };
         let path = Path::new(LOG_DIR).join("catalogue");
         let dir = Path::new(LOG_DIR).join(format!("{}-{}", part.topic, part.number));
         let files = self.env.disk.read_dir(&dir).unwrap_or_default().into_iter();
-        let last = files.map(|entry| entry.name).rfind(|name| name.ends_with(".log"));
+        let last = files
+            .map(|entry| entry.name)
+            .rfind(|name| name.ends_with(".log"));
         let Some(last) = last else { return Ok(()) };
         let base = Offset(last.trim_end_matches(".log").parse().unwrap());
-        let size = self.env.disk.open(&dir.join(&last), OpenMode::Read)?.len()?;
+        let size = self
+            .env
+            .disk
+            .open(&dir.join(&last), OpenMode::Read)?
+            .len()?;
         let size = u32::try_from(size).unwrap();
-        let Ok(known) = self.env.disk.read(&path, u64::MAX) else { return Ok(()) };
+        let Ok(known) = self.env.disk.read(&path, u64::MAX) else {
+            return Ok(());
+        };
         match log::reread::catalogue_at_rest(&known, base, base, size) {
             Some(claimed) => self.env.disk.replace(&path, &claimed),
             None => Ok(()),

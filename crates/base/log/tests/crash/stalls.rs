@@ -112,8 +112,13 @@ impl Trial {
         let start = log.log_start();
         let end = log.log_end();
         let there = |batch: &&Appended| batch.next() > start && batch.base < end;
-        let expected: Vec<Appended> =
-            self.parts[n].model.history.iter().filter(there).cloned().collect();
+        let expected: Vec<Appended> = self.parts[n]
+            .model
+            .history
+            .iter()
+            .filter(there)
+            .cloned()
+            .collect();
         let disk = self.sim.disk.clone();
         disk.drop_page_cache();
 
@@ -147,7 +152,11 @@ impl Trial {
         path: &Path,
     ) -> Result<(), Stop> {
         self.note(|| format!("stalled: {}", path.display()));
-        let kind = if stalled == Stalled::Read { "stalled reads" } else { "stalled syncs" };
+        let kind = if stalled == Stalled::Read {
+            "stalled reads"
+        } else {
+            "stalled syncs"
+        };
         self.work.count(kind, 1);
         let is_journal = path.starts_with(Path::new(LOG_DIR).join("journal"));
         for _ in 0..1 + self.dice(5) {

@@ -14,29 +14,53 @@ use crate::trial::Trial;
 
 impl Trial {
     fn producer(&self, n: usize) -> Option<Sequenced> {
-        let id @ 0..=3 = self.dice(6) else { return None };
+        let id @ 0..=3 = self.dice(6) else {
+            return None;
+        };
         let id = i64::try_from(id).unwrap();
         let last = self.parts[n].model.of_producer(id).next_back();
-        Some(match last.and_then(|batch| batch.producer.map(|by| (by, batch.span))) {
-            None => Sequenced { id, epoch: 0, sequence: 0 },
-            Some((by, _)) if self.dice(12) == 0 => {
-                Sequenced { id, epoch: by.epoch + 1, sequence: 0 }
-            }
-            Some((by, span)) => Sequenced { sequence: sequence::add(by.sequence, span), ..by },
-        })
+        Some(
+            match last.and_then(|batch| batch.producer.map(|by| (by, batch.span))) {
+                None => Sequenced {
+                    id,
+                    epoch: 0,
+                    sequence: 0,
+                },
+                Some((by, _)) if self.dice(12) == 0 => Sequenced {
+                    id,
+                    epoch: by.epoch + 1,
+                    sequence: 0,
+                },
+                Some((by, span)) => Sequenced {
+                    sequence: sequence::add(by.sequence, span),
+                    ..by
+                },
+            },
+        )
     }
 
     /// A batch with up to four records.
     fn batch(&mut self, base: Offset, epoch: LeaderEpoch, producer: Option<Sequenced>) -> Appended {
         let span = 1 + i32::try_from(self.dice(4)).unwrap();
         let now = self.env.clock.wall_ms();
-        self.sim.clock.advance(Duration::from_millis(self.dice(3000)));
+        self.sim
+            .clock
+            .advance(Duration::from_millis(self.dice(3000)));
         let values = Vec::new();
         let timestamps = Vec::new();
         let deltas = (0..span).collect();
         let kind = Kind::Plain;
 
-        let mut batch = Appended { base, span, deltas, values, timestamps, epoch, producer, kind };
+        let mut batch = Appended {
+            base,
+            span,
+            deltas,
+            values,
+            timestamps,
+            epoch,
+            producer,
+            kind,
+        };
         for _ in 0..span {
             self.counter += 1;
             let width = usize::try_from(self.dice(120)).unwrap();
@@ -48,7 +72,11 @@ impl Trial {
     }
 
     fn codec(&self) -> Codec {
-        if self.dice(4) == 0 { Codec::Lz4 } else { Codec::None }
+        if self.dice(4) == 0 {
+            Codec::Lz4
+        } else {
+            Codec::None
+        }
     }
 
     pub fn append(&mut self, n: usize) -> Result<(), Stop> {
@@ -77,34 +105,67 @@ impl Trial {
     fn in_transaction(&mut self, n: usize, base: Offset, epoch: LeaderEpoch) -> Appended {
         let id = 4 + i64::try_from(self.dice(2)).unwrap();
         let last = self.parts[n].model.of_producer(id).next_back().cloned();
-        let is_open = last.as_ref().is_some_and(|last| last.kind == Kind::Transactional);
+        let is_open = last
+            .as_ref()
+            .is_some_and(|last| last.kind == Kind::Transactional);
         let known = last.and_then(|last| last.producer.map(|by| (by, last.span, last.is_marker())));
         let by = match known {
-            None => Sequenced { id, epoch: 0, sequence: 0 },
+            None => Sequenced {
+                id,
+                epoch: 0,
+                sequence: 0,
+            },
             // Each end raises the epoch, and the next transaction begins with the first sequence.
             Some((by, _, true)) => Sequenced { sequence: 0, ..by },
-            Some((by, span, false)) => {
-                Sequenced { sequence: sequence::add(by.sequence, span), ..by }
-            }
+            Some((by, span, false)) => Sequenced {
+                sequence: sequence::add(by.sequence, span),
+                ..by
+            },
         };
 
         if is_open && self.dice(3) == 0 {
-            let kind = if self.dice(2) == 0 { Kind::Commit } else { Kind::Abort };
-            self.work.count("transactions aborted", u64::from(kind == Kind::Abort));
-            let producer = Some(Sequenced { epoch: by.epoch + 1, sequence: -1, ..by });
+            let kind = if self.dice(2) == 0 {
+                Kind::Commit
+            } else {
+                Kind::Abort
+            };
+            self.work
+                .count("transactions aborted", u64::from(kind == Kind::Abort));
+            let producer = Some(Sequenced {
+                epoch: by.epoch + 1,
+                sequence: -1,
+                ..by
+            });
             let timestamps = vec![Timestamp(self.env.clock.wall_ms())];
             let deltas = vec![0];
             let values = vec![String::new()];
-            return Appended { base, span: 1, deltas, values, timestamps, epoch, producer, kind };
+            return Appended {
+                base,
+                span: 1,
+                deltas,
+                values,
+                timestamps,
+                epoch,
+                producer,
+                kind,
+            };
         }
-        Appended { kind: Kind::Transactional, ..self.batch(base, epoch, Some(by)) }
+        Appended {
+            kind: Kind::Transactional,
+            ..self.batch(base, epoch, Some(by))
+        }
     }
 
     /// Writes records of a transaction, or ends it.
     pub fn transact(&mut self, n: usize) -> Result<(), Stop> {
         let Model { epoch, .. } = self.parts[n].model;
         let batch = self.in_transaction(n, self.parts[n].model.end(), epoch);
-        self.note(|| format!("{n}: {:?} {} by {:?}", batch.kind, batch.base, batch.producer));
+        self.note(|| {
+            format!(
+                "{n}: {:?} {} by {:?}",
+                batch.kind, batch.base, batch.producer
+            )
+        });
         let bytes = check::encode(&batch, self.codec());
         self.parts[n].model.uncertain = vec![batch.clone()];
 
@@ -151,7 +212,9 @@ impl Trial {
         let mut batches = Vec::<Appended>::new();
         let is_compacted = self.parts[n].is_compacted;
         for nth in 0..1 + self.dice(5) {
-            let end = batches.last().map_or(self.parts[n].model.end(), Appended::next);
+            let end = batches
+                .last()
+                .map_or(self.parts[n].model.end(), Appended::next);
             let skipped = match self.dice(6) {
                 0 if is_compacted => self.dice(400),
                 1..=2 if is_compacted => self.dice(5),
@@ -187,7 +250,10 @@ impl Trial {
             batches.push(batch);
         }
 
-        let places: Vec<_> = batches.iter().map(|batch| (batch.base.0, batch.next().0)).collect();
+        let places: Vec<_> = batches
+            .iter()
+            .map(|batch| (batch.base.0, batch.next().0))
+            .collect();
         self.note(|| format!("{n}: copy {places:?}"));
         self.parts[n].model.uncertain = batches;
         let log = self.log(n);
@@ -229,12 +295,16 @@ impl Trial {
     fn moved(&mut self, n: usize) -> Result<(), Stop> {
         let log = self.log(n);
         let part = &mut self.parts[n];
-        let Some(start) = part.moving.take() else { return Ok(()) };
+        let Some(start) = part.moving.take() else {
+            return Ok(());
+        };
         part.moved_to(start);
         self.work.count("moves", 1);
         let offsets = [log.log_start(), log.log_end(), log.durable_end()];
         if offsets != [start; 3] {
-            return Err(Stop::Wrong(format!("restarted at {start}, but the log has {offsets:?}")));
+            return Err(Stop::Wrong(format!(
+                "restarted at {start}, but the log has {offsets:?}"
+            )));
         }
         Ok(())
     }
@@ -271,7 +341,8 @@ impl Trial {
         if outcome.is_ok() && self.dice(4) == 0 {
             self.sim.disk.stop_at(1 + self.dice(8));
         }
-        self.work.count("overlapping commits", u64::from(under_way.len() > 1));
+        self.work
+            .count("overlapping commits", u64::from(under_way.len() > 1));
 
         while !under_way.is_empty() {
             let next = usize::try_from(self.dice(under_way.len() as u64)).unwrap();
@@ -298,7 +369,9 @@ impl Trial {
         let Some(gap) = begun else { return Ok(()) };
         let committed = match is_first {
             true => Ok(()),
-            false => self.append(n).and_then(|()| self.commit_beside_filling(dir, n)),
+            false => self
+                .append(n)
+                .and_then(|()| self.commit_beside_filling(dir, n)),
         };
         let filled = dir.end_zero_fill(gap.fill());
         self.note(|| format!("filled ahead: {filled:?}"));
@@ -328,7 +401,9 @@ impl Trial {
         }
 
         if dir.is_proof_missing() {
-            return Err(Stop::Wrong("the last journal entry is not proven".to_owned()));
+            return Err(Stop::Wrong(
+                "the last journal entry is not proven".to_owned(),
+            ));
         }
 
         self.note(|| "the journal is proven".to_owned());
@@ -349,7 +424,9 @@ impl Trial {
     }
 
     pub fn retain(&mut self, n: usize) -> Result<(), Stop> {
-        self.sim.clock.advance(Duration::from_millis(self.dice(60_000)));
+        self.sim
+            .clock
+            .advance(Duration::from_millis(self.dice(60_000)));
         let log = self.log(n);
         // Retention deletes only durable records, whichever they are.
         let model = &mut self.parts[n].model;
@@ -363,14 +440,17 @@ impl Trial {
         })?;
         self.note(|| format!("{n}: retention up to {limit:?}: {report:?}"));
         if limit.is_some_and(|limit| log.log_start() > limit.max(before)) {
-            return Err(Stop::Wrong(format!("retention passed its limit {limit:?}: {report:?}")));
+            return Err(Stop::Wrong(format!(
+                "retention passed its limit {limit:?}: {report:?}"
+            )));
         }
 
         self.promise(n, log.durable_end());
         let model = &mut self.parts[n].model;
         model.log_start_min = log.log_start();
         model.log_start_max = log.log_start().max(model.log_start_refused);
-        self.work.count("deletions", u64::try_from(report.segments_deleted).unwrap());
+        self.work
+            .count("deletions", u64::try_from(report.segments_deleted).unwrap());
         Ok(())
     }
 
@@ -502,7 +582,9 @@ impl Trial {
         }
 
         let any = usize::try_from(self.dice(1 << 30)).unwrap() % model.history.len();
-        let Some(at) = model.history[any].timestamps.first() else { return Ok(()) };
+        let Some(at) = model.history[any].timestamps.first() else {
+            return Ok(());
+        };
         let at = Timestamp(at.0 + i64::try_from(self.dice(3)).unwrap() - 1);
         check::times(&log, model, at).map_err(Stop::Wrong)
     }

@@ -43,10 +43,15 @@ pub fn run(seed: u64, mutant: Mutant, verbose: bool) -> Result<Work, String> {
         let topic = topic.to_owned();
         let number = i32::try_from(number).unwrap();
         let is_compacted = trial.dice(2) == 0;
-        trial.parts.push(Part::new(topic, number, trial.topics, is_compacted));
+        trial
+            .parts
+            .push(Part::new(topic, number, trial.topics, is_compacted));
     }
 
-    trial.machine.work.count("partitions", trial.parts.len() as u64);
+    trial
+        .machine
+        .work
+        .count("partitions", trial.parts.len() as u64);
     for life in 0..LIVES {
         trial.note(|| format!("--- life {life}"));
         trial.plan_the_end();
@@ -178,12 +183,19 @@ impl Trial {
             segment_ms: 50_000,
             retention_bytes: (self.dice(2) == 0).then(|| 1500 + self.dice(4000)),
             retention_ms: None,
-            cleanup: CleanupPolicy { delete: true, compact },
+            cleanup: CleanupPolicy {
+                delete: true,
+                compact,
+            },
             file_delete_delay_ms: self.dice(2) * 1000,
             preallocate_bytes: u32::try_from(self.dice(2)).unwrap() * 256,
             checkpoint_index_bytes: 1 + u32::try_from(self.dice(900)).unwrap(),
             close_index_bytes: u32::try_from(self.dice(2) * self.dice(2000)).unwrap(),
-            durability: if self.dice(4) == 0 { Durability::Relaxed } else { Durability::Fsync },
+            durability: if self.dice(4) == 0 {
+                Durability::Relaxed
+            } else {
+                Durability::Fsync
+            },
             ..LogConfig::default()
         }
     }
@@ -430,7 +442,9 @@ impl Trial {
         for part in &self.parts {
             // During a truncation or a deletion, the readable records are about to change.
             let is_changing = part.cutting.is_some() || part.moving.is_some() || part.deleting;
-            let Some(log) = part.log.as_ref().filter(|_| !is_changing) else { continue };
+            let Some(log) = part.log.as_ref().filter(|_| !is_changing) else {
+                continue;
+            };
             check::durable(log, &part.model)
                 .map_err(|what| format!("{}-{} after a fault: {what}", part.topic, part.number))?;
         }
@@ -442,7 +456,9 @@ impl Trial {
         let lines = errors::take();
         let has_disk_worked = faults == 0 && !self.was_squeezed && !self.sim.disk.stopped();
         if let Some(line) = lines.first().filter(|_| has_disk_worked) {
-            return Err(format!("there is an ERROR line, but nothing failed: {line}"));
+            return Err(format!(
+                "there is an ERROR line, but nothing failed: {line}"
+            ));
         }
 
         let loss = self.loss(5);
@@ -485,9 +501,14 @@ impl Trial {
         self.note(|| self.files());
         let ends: Vec<Offset> = self.parts.iter().map(|part| part.model.end()).collect();
         let dir = self.open().map_err(|stop| stop.describe("recovery"))?;
-        self.recovered().map_err(|what| format!("{what} ({})", self.files()))?;
+        self.recovered()
+            .map_err(|what| format!("{what} ({})", self.files()))?;
 
-        let cut = self.parts.iter().zip(ends).any(|(part, before)| part.model.end() < before);
+        let cut = self
+            .parts
+            .iter()
+            .zip(ends)
+            .any(|(part, before)| part.model.end() < before);
         self.work.count("cuts", u64::from(cut));
         // Crash again, because recovery itself must leave a state that survives.
         for n in half_cut {
@@ -503,18 +524,25 @@ impl Trial {
         self.die(CrashLoss::Everything);
         self.note(|| self.files());
 
-        let dir = self.open().map_err(|stop| stop.describe("second recovery"))?;
-        self.recovered().map_err(|what| format!("second crash: {what} ({})", self.files()))?;
+        let dir = self
+            .open()
+            .map_err(|stop| stop.describe("second recovery"))?;
+        self.recovered()
+            .map_err(|what| format!("second crash: {what} ({})", self.files()))?;
         drop(dir);
         self.die(CrashLoss::Nothing);
         match errors::take().into_iter().next() {
-            Some(line) => Err(format!("there is an ERROR line, but nothing was damaged: {line}")),
+            Some(line) => Err(format!(
+                "there is an ERROR line, but nothing was damaged: {line}"
+            )),
             None => Ok(()),
         }
     }
 
     fn is_changing(&self) -> bool {
-        self.parts.iter().any(|part| part.deleting || part.moving.is_some())
+        self.parts
+            .iter()
+            .any(|part| part.deleting || part.moving.is_some())
     }
 
     fn files(&self) -> String {
@@ -524,7 +552,10 @@ impl Trial {
             for entry in self.env.disk.read_dir(&dir).unwrap_or_default() {
                 let file = self.env.disk.open(&dir.join(&entry.name), OpenMode::Read);
                 let len = file.and_then(|file| file.len()).unwrap_or(0);
-                sizes.push(format!("{}-{}/{} {len}", part.topic, part.number, entry.name));
+                sizes.push(format!(
+                    "{}-{}/{} {len}",
+                    part.topic, part.number, entry.name
+                ));
             }
         }
         sizes.join(", ")

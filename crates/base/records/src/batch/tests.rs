@@ -13,9 +13,15 @@ use proptest::prelude::*;
 const FROM_JAVA: &str = include_str!("java_batches.txt");
 
 fn from_java(codec: Codec) -> Vec<u8> {
-    let line = FROM_JAVA.lines().find_map(|line| line.strip_prefix(codec.name())).unwrap();
+    let line = FROM_JAVA
+        .lines()
+        .find_map(|line| line.strip_prefix(codec.name()))
+        .unwrap();
     let digits: Vec<u32> = line.chars().filter_map(|c| c.to_digit(16)).collect();
-    digits.chunks(2).map(|pair| u8::try_from(pair[0] * 16 + pair[1]).unwrap()).collect()
+    digits
+        .chunks(2)
+        .map(|pair| u8::try_from(pair[0] * 16 + pair[1]).unwrap())
+        .collect()
 }
 
 fn three_records() -> Bytes {
@@ -24,7 +30,12 @@ fn three_records() -> Bytes {
         .leader_epoch(LeaderEpoch(3))
         .producer(ProducerId(42), ProducerEpoch(7), 9)
         .transactional();
-    batch.push(Timestamp(1000), Some(b"k1"), Some(b"v1"), &[("h", Some(b"x"))]);
+    batch.push(
+        Timestamp(1000),
+        Some(b"k1"),
+        Some(b"v1"),
+        &[("h", Some(b"x"))],
+    );
     batch.push(Timestamp(1005), None, Some(b"v2"), &[]);
     batch.push(Timestamp(1003), Some(b"k3"), None, &[]);
     batch.build().unwrap()
@@ -39,13 +50,19 @@ fn encoding_matches_the_java_client() {
 
     let header = batch.header;
     assert_eq!(header.to_bytes()[..], java[..HEADER_LEN]);
-    assert_eq!((header.base_offset, header.last_offset()), (Offset(5), Offset(7)));
+    assert_eq!(
+        (header.base_offset, header.last_offset()),
+        (Offset(5), Offset(7))
+    );
     assert_eq!(header.next_offset(), Offset(8));
     assert_eq!(header.leader_epoch, LeaderEpoch(3));
     assert_eq!(header.producer_id, Some(ProducerId(42)));
     assert_eq!(header.producer_epoch, ProducerEpoch(7));
     assert_eq!((header.base_sequence, header.last_sequence()), (9, 11));
-    assert_eq!((header.base_timestamp, header.max_timestamp), (Timestamp(1000), Timestamp(1005)));
+    assert_eq!(
+        (header.base_timestamp, header.max_timestamp),
+        (Timestamp(1000), Timestamp(1005))
+    );
     assert_eq!(header.record_count, 3);
     assert_eq!(header.size_in_bytes(), java.len());
     assert!(header.attributes.is_transactional() && !header.attributes.is_control());
@@ -71,22 +88,49 @@ fn header_errors_are_specific() {
     let check = |at: usize, bytes: &[u8], expected: BatchError| {
         let mut bad = good.clone();
         bad[at..at + bytes.len()].copy_from_slice(bytes);
-        assert_eq!(Batch::parse(&bad).map(|batch| batch.header), Err(expected), "{at}: {bytes:?}");
+        assert_eq!(
+            Batch::parse(&bad).map(|batch| batch.header),
+            Err(expected),
+            "{at}: {bytes:?}"
+        );
     };
-    check(BATCH_LENGTH, &48_i32.to_be_bytes(), BatchError::BadLength { length: 48 });
-    check(BATCH_LENGTH, &(-1_i32).to_be_bytes(), BatchError::BadLength { length: -1 });
+    check(
+        BATCH_LENGTH,
+        &48_i32.to_be_bytes(),
+        BatchError::BadLength { length: 48 },
+    );
+    check(
+        BATCH_LENGTH,
+        &(-1_i32).to_be_bytes(),
+        BatchError::BadLength { length: -1 },
+    );
 
     let needed = usize::try_from(i32::MAX).unwrap() + LOG_OVERHEAD;
     let available = good.len();
-    check(BATCH_LENGTH, &i32::MAX.to_be_bytes(), BatchError::Truncated { needed, available });
+    check(
+        BATCH_LENGTH,
+        &i32::MAX.to_be_bytes(),
+        BatchError::Truncated { needed, available },
+    );
     check(MAGIC, &[0], BatchError::OldMagic { magic: 0 });
     check(MAGIC, &[1], BatchError::OldMagic { magic: 1 });
     check(MAGIC, &[3], BatchError::UnknownMagic { magic: 3 });
     check(ATTRIBUTES, &[0, 5], BatchError::UnknownCodec { codec: 5 });
-    check(LAST_OFFSET_DELTA, &[0xff; 4], BatchError::NegativeOffsetDelta { delta: -1 });
-    check(RECORD_COUNT, &[0xff; 4], BatchError::NegativeRecordCount { count: -1 });
+    check(
+        LAST_OFFSET_DELTA,
+        &[0xff; 4],
+        BatchError::NegativeOffsetDelta { delta: -1 },
+    );
+    check(
+        RECORD_COUNT,
+        &[0xff; 4],
+        BatchError::NegativeRecordCount { count: -1 },
+    );
     let old_and_short = [[0; MAGIC].as_slice(), &[1, 0, 0]].concat();
-    assert_eq!(Batch::parse(&old_and_short), Err(BatchError::OldMagic { magic: 1 }));
+    assert_eq!(
+        Batch::parse(&old_and_short),
+        Err(BatchError::OldMagic { magic: 1 })
+    );
 }
 
 #[test]
@@ -115,23 +159,38 @@ fn iterates_over_batches_and_reports_a_partial_tail() {
         let mut strict = batches(bytes);
         assert!(strict.next().unwrap().is_ok());
 
-        let needed = if cut < HEADER_LEN { HEADER_LEN } else { one.len() };
+        let needed = if cut < HEADER_LEN {
+            HEADER_LEN
+        } else {
+            one.len()
+        };
         assert_eq!(
             strict.next(),
-            Some(Err(BatchError::Truncated { needed, available: cut })),
+            Some(Err(BatchError::Truncated {
+                needed,
+                available: cut
+            })),
             "cut {cut}"
         );
         assert_eq!(strict.next(), None, "nothing after an error");
         assert_eq!(strict.position(), one.len());
 
         let mut tolerant = batches(bytes).tolerating_partial_tail();
-        assert_eq!(tolerant.by_ref().filter(Result::is_ok).count(), 1, "cut {cut}");
+        assert_eq!(
+            tolerant.by_ref().filter(Result::is_ok).count(),
+            1,
+            "cut {cut}"
+        );
         assert_eq!(tolerant.position(), one.len());
     }
     let mut damaged = two.clone();
     damaged[one.len() + MAGIC] = 1;
     let tolerant: Vec<_> = batches(&damaged).tolerating_partial_tail().collect();
-    assert_eq!(tolerant[1], Err(BatchError::OldMagic { magic: 1 }), "damage is not a partial tail");
+    assert_eq!(
+        tolerant[1],
+        Err(BatchError::OldMagic { magic: 1 }),
+        "damage is not a partial tail"
+    );
 }
 
 #[test]
@@ -141,7 +200,10 @@ fn setting_one_attribute_keeps_the_others() {
     assert_eq!(all.timestamp_type(), TimestampType::LogAppendTime);
     assert!(all.is_transactional() && all.is_control() && all.has_delete_horizon());
     assert_eq!(all.with_codec(Codec::Gzip).bits(), 0b111_1001);
-    assert_eq!(all.with_timestamp_type(TimestampType::CreateTime).bits(), 0b111_0100);
+    assert_eq!(
+        all.with_timestamp_type(TimestampType::CreateTime).bits(),
+        0b111_0100
+    );
     assert_eq!(all.with_transactional(false).bits(), 0b110_1100);
     assert_eq!(all.with_control(false).bits(), 0b101_1100);
     assert_eq!(all.with_delete_horizon(false).bits(), 0b011_1100);

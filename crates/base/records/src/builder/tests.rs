@@ -8,9 +8,16 @@ type Header = (String, Option<Vec<u8>>);
 type Row = (i64, Option<Vec<u8>>, Option<Vec<u8>>, Vec<Header>);
 
 fn push_row(batch: &mut BatchBuilder, (timestamp, key, value, headers): &Row) {
-    let headers: Vec<_> =
-        headers.iter().map(|(name, value)| (name.as_str(), value.as_deref())).collect();
-    batch.push(Timestamp(*timestamp), key.as_deref(), value.as_deref(), &headers);
+    let headers: Vec<_> = headers
+        .iter()
+        .map(|(name, value)| (name.as_str(), value.as_deref()))
+        .collect();
+    batch.push(
+        Timestamp(*timestamp),
+        key.as_deref(),
+        value.as_deref(),
+        &headers,
+    );
 }
 
 fn rows_of(bytes: &[u8]) -> Vec<Row> {
@@ -23,11 +30,19 @@ fn rows_of(bytes: &[u8]) -> Vec<Row> {
         .map(|record| {
             let record = record.unwrap();
             let headers = record.headers.map(|(name, value)| {
-                (String::from_utf8(name.to_vec()).unwrap(), value.map(<[u8]>::to_vec))
+                (
+                    String::from_utf8(name.to_vec()).unwrap(),
+                    value.map(<[u8]>::to_vec),
+                )
             });
             let timestamp = record.timestamp(&batch.header).0;
             let key = record.key.map(<[u8]>::to_vec);
-            (timestamp, key, record.value.map(<[u8]>::to_vec), headers.collect())
+            (
+                timestamp,
+                key,
+                record.value.map(<[u8]>::to_vec),
+                headers.collect(),
+            )
         })
         .collect()
 }
@@ -76,7 +91,10 @@ proptest! {
 
 #[test]
 fn empty_batch_is_refused() {
-    assert!(matches!(BatchBuilder::new(Codec::None).build(), Err(BuildError::Empty)));
+    assert!(matches!(
+        BatchBuilder::new(Codec::None).build(),
+        Err(BuildError::Empty)
+    ));
 }
 
 #[test]
@@ -116,7 +134,13 @@ fn compaction_keeps_offsets_and_timestamps() {
     let records = compacted.uncompressed_records(1 << 20).unwrap();
     let kept: Vec<_> = Records::new(&records, 2)
         .map(|record| {
-            record.map(|r| (r.offset_delta, r.timestamp(&compacted.header).0, r.headers.count()))
+            record.map(|r| {
+                (
+                    r.offset_delta,
+                    r.timestamp(&compacted.header).0,
+                    r.headers.count(),
+                )
+            })
         })
         .collect();
     assert_eq!(kept, [Ok((1, 101, 1)), Ok((3, 103, 1))]);
@@ -124,14 +148,24 @@ fn compaction_keeps_offsets_and_timestamps() {
 
 #[test]
 fn end_txn_builds_a_control_batch() {
-    let marker = EndTxnMarker { committed: true, coordinator_epoch: 6 };
+    let marker = EndTxnMarker {
+        committed: true,
+        coordinator_epoch: 6,
+    };
     let bytes =
         BatchBuilder::end_txn(marker, ProducerId(8), ProducerEpoch(2), Timestamp(50)).unwrap();
     let batch = Batch::parse(&bytes).unwrap();
     batch.check_crc().unwrap();
     assert!(batch.header.attributes.is_control() && batch.header.attributes.is_transactional());
     assert_eq!(batch.header.producer_id, Some(ProducerId(8)));
-    assert_eq!((batch.header.base_sequence, batch.header.last_sequence()), (-1, -1));
-    let record = batch.records(batch.record_section()).next().unwrap().unwrap();
+    assert_eq!(
+        (batch.header.base_sequence, batch.header.last_sequence()),
+        (-1, -1)
+    );
+    let record = batch
+        .records(batch.record_section())
+        .next()
+        .unwrap()
+        .unwrap();
     assert_eq!(EndTxnMarker::parse(&record), Ok(marker));
 }

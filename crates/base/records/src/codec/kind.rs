@@ -127,7 +127,12 @@ impl Codec {
         if is_gzip_default || (min..=max).contains(&level) {
             return Ok(());
         }
-        Err(CodecError::BadLevel { codec: self, level, min, max })
+        Err(CodecError::BadLevel {
+            codec: self,
+            level,
+            min,
+            max,
+        })
     }
 }
 
@@ -144,16 +149,24 @@ impl FromStr for Codec {
         Self::ALL
             .into_iter()
             .find(|codec| codec.name() == name)
-            .ok_or_else(|| CodecError::UnknownName { name: name.to_owned() })
+            .ok_or_else(|| CodecError::UnknownName {
+                name: name.to_owned(),
+            })
     }
 }
 
 /// Creates the error for damaged input.
 pub(super) fn malformed(codec: Codec, reason: impl fmt::Display) -> CodecError {
-    CodecError::Malformed { codec, reason: reason.to_string() }
+    CodecError::Malformed {
+        codec,
+        reason: reason.to_string(),
+    }
 }
 
 /// Creates the error for a failed compression.
 pub(super) fn compression_error(codec: Codec, reason: impl fmt::Display) -> CodecError {
-    CodecError::Compress { codec, reason: reason.to_string() }
+    CodecError::Compress {
+        codec,
+        reason: reason.to_string(),
+    }
 }

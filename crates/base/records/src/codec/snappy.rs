@@ -6,8 +6,9 @@
 use super::kind::{Codec, CodecError, compression_error, malformed};
 
 /// The header of the framing: a name, the version, and the lowest compatible version.
-const XERIAL_HEADER: [u8; 16] =
-    [0x82, b'S', b'N', b'A', b'P', b'P', b'Y', 0, 0, 0, 0, 1, 0, 0, 0, 1];
+const XERIAL_HEADER: [u8; 16] = [
+    0x82, b'S', b'N', b'A', b'P', b'P', b'Y', 0, 0, 0, 0, 1, 0, 0, 0, 1,
+];
 /// Length of the name, which distinguishes framed from raw data.
 const XERIAL_MAGIC_LEN: usize = 8;
 /// Size of a block before compression, in bytes.
@@ -53,7 +54,9 @@ pub(super) fn decompress(bytes: &[u8], cap: usize) -> Result<Vec<u8>, CodecError
         };
 
         let len = u32::from_be_bytes(*len);
-        let block = usize::try_from(len).ok().and_then(|len| after.split_at_checked(len));
+        let block = usize::try_from(len)
+            .ok()
+            .and_then(|len| after.split_at_checked(len));
         let Some((block, after)) = block else {
             return Err(malformed(
                 Codec::Snappy,
@@ -69,7 +72,9 @@ pub(super) fn decompress(bytes: &[u8], cap: usize) -> Result<Vec<u8>, CodecError
 
 fn strip_xerial_header(bytes: &[u8]) -> Option<&[u8]> {
     let (header, rest) = bytes.split_first_chunk::<{ XERIAL_HEADER.len() }>()?;
-    header.starts_with(&XERIAL_HEADER[..XERIAL_MAGIC_LEN]).then_some(rest)
+    header
+        .starts_with(&XERIAL_HEADER[..XERIAL_MAGIC_LEN])
+        .then_some(rest)
 }
 
 /// Decompresses one raw block and appends the result to `out`.
@@ -84,7 +89,10 @@ fn decompress_block(block: &[u8], out: &mut Vec<u8>, cap: usize) -> Result<(), C
     if len > block.len().saturating_mul(EXPANSION_MAX) {
         return Err(malformed(
             Codec::Snappy,
-            format_args!("{} bytes cannot decompress to the declared {len} bytes", block.len()),
+            format_args!(
+                "{} bytes cannot decompress to the declared {len} bytes",
+                block.len()
+            ),
         ));
     }
 

@@ -8,7 +8,11 @@ const CAP: usize = 1 << 20;
 fn check_round_trip(codec: Codec, level: Option<i32>, bytes: &[u8]) {
     let compressed = compress(codec, level, bytes).unwrap();
     let back = decompress(codec, &compressed, bytes.len()).unwrap();
-    assert!(back == bytes, "{codec} at {level:?} changed {} bytes", bytes.len());
+    assert!(
+        back == bytes,
+        "{codec} at {level:?} changed {} bytes",
+        bytes.len()
+    );
 }
 
 fn sample(len: usize) -> Vec<u8> {
@@ -41,11 +45,18 @@ fn invalid_levels_are_refused() {
             check_round_trip(codec, Some(level), &bytes);
         }
     }
-    for (codec, level) in
-        [(Codec::Gzip, 0), (Codec::Gzip, 10), (Codec::Lz4, 0), (Codec::Lz4, 18), (Codec::Zstd, 23)]
-    {
+    for (codec, level) in [
+        (Codec::Gzip, 0),
+        (Codec::Gzip, 10),
+        (Codec::Lz4, 0),
+        (Codec::Lz4, 18),
+        (Codec::Zstd, 23),
+    ] {
         let refused = compress(codec, Some(level), &bytes);
-        assert!(matches!(refused, Err(CodecError::BadLevel { .. })), "{codec} {level}");
+        assert!(
+            matches!(refused, Err(CodecError::BadLevel { .. })),
+            "{codec} {level}"
+        );
     }
 }
 
@@ -56,7 +67,10 @@ fn cap_is_exact() {
         let compressed = compress(codec, None, &bytes).unwrap();
         assert!(decompress(codec, &compressed, 100_000).is_ok(), "{codec}");
         let cut = decompress(codec, &compressed, 99_999);
-        assert!(matches!(cut, Err(CodecError::TooLarge { cap: 99_999 })), "{codec}: {cut:?}");
+        assert!(
+            matches!(cut, Err(CodecError::TooLarge { cap: 99_999 })),
+            "{codec}: {cut:?}"
+        );
     }
 }
 
@@ -71,7 +85,10 @@ fn bombs_stop_at_the_cap() {
             bomb.len()
         );
         let defused = decompress(codec, &bomb, CAP);
-        assert!(matches!(defused, Err(CodecError::TooLarge { cap: CAP })), "{codec}");
+        assert!(
+            matches!(defused, Err(CodecError::TooLarge { cap: CAP })),
+            "{codec}"
+        );
     }
 }
 
@@ -87,12 +104,28 @@ fn declared_sizes_are_not_trusted() {
     // A framed block that is longer than the input.
     let mut framed = compress(Codec::Snappy, None, b"abc").unwrap();
     framed[16..20].copy_from_slice(&[0xff; 4]);
-    assert!(matches!(decompress(Codec::Snappy, &framed, CAP), Err(CodecError::Malformed { .. })));
+    assert!(matches!(
+        decompress(Codec::Snappy, &framed, CAP),
+        Err(CodecError::Malformed { .. })
+    ));
 
     // A zstd frame header with a window of 2^31 and no content size.
-    let window = [0x28, 0xb5, 0x2f, 0xfd, 0x00, (31 - 10) << 3, 0x01, 0x00, 0x00];
+    let window = [
+        0x28,
+        0xb5,
+        0x2f,
+        0xfd,
+        0x00,
+        (31 - 10) << 3,
+        0x01,
+        0x00,
+        0x00,
+    ];
     let refused = decompress(Codec::Zstd, &window, CAP);
-    assert!(matches!(refused, Err(CodecError::Malformed { .. })), "{refused:?}");
+    assert!(
+        matches!(refused, Err(CodecError::Malformed { .. })),
+        "{refused:?}"
+    );
 
     // A zstd frame that declares 2^60 bytes of content and has none.
     let mut content = vec![0x28, 0xb5, 0x2f, 0xfd, 0xc0, 0x00];
@@ -104,11 +137,18 @@ fn declared_sizes_are_not_trusted() {
 fn reads_raw_and_framed_snappy() {
     let bytes = sample(70_000);
     let raw = snap::raw::Encoder::new().compress_vec(&bytes).unwrap();
-    assert!(decompress(Codec::Snappy, &raw, CAP).unwrap() == bytes, "raw");
+    assert!(
+        decompress(Codec::Snappy, &raw, CAP).unwrap() == bytes,
+        "raw"
+    );
     let framed = compress(Codec::Snappy, None, &bytes).unwrap();
     assert_eq!(framed[..8], *b"\x82SNAPPY\0");
     let joined = [&framed[..], &framed[..]].concat();
-    assert_eq!(decompress(Codec::Snappy, &joined, CAP).unwrap().len(), 140_000, "joined");
+    assert_eq!(
+        decompress(Codec::Snappy, &joined, CAP).unwrap().len(),
+        140_000,
+        "joined"
+    );
 }
 
 #[test]
@@ -126,7 +166,10 @@ fn reads_lz4_with_linked_and_large_blocks() {
             let mut encoder = FrameEncoder::with_frame_info(info, Vec::new());
             encoder.write_all(&bytes).unwrap();
             let frame = encoder.finish().unwrap();
-            assert!(decompress(Codec::Lz4, &frame, CAP).unwrap() == bytes, "{size:?}");
+            assert!(
+                decompress(Codec::Lz4, &frame, CAP).unwrap() == bytes,
+                "{size:?}"
+            );
         }
     }
 }
@@ -139,7 +182,10 @@ fn legacy_lz4_format_is_refused() {
     legacy.extend([0x30, b'a', b'b', b'c']);
     for bytes in [&legacy[..], b"", b"lz4"] {
         let refused = decompress(Codec::Lz4, bytes, CAP);
-        assert!(matches!(refused, Err(CodecError::Malformed { .. })), "{refused:?}");
+        assert!(
+            matches!(refused, Err(CodecError::Malformed { .. })),
+            "{refused:?}"
+        );
     }
 }
 

@@ -18,8 +18,11 @@ fn patched_prefix_keeps_the_checksum_valid() {
     let written = [&prefix[..], &bytes[PREFIX_LEN..]].concat();
     let after = Batch::parse(&written).unwrap();
     after.check_crc().unwrap();
-    let expected =
-        BatchHeader { base_offset: Offset(1000), leader_epoch: LeaderEpoch(4), ..before.header };
+    let expected = BatchHeader {
+        base_offset: Offset(1000),
+        leader_epoch: LeaderEpoch(4),
+        ..before.header
+    };
     assert_eq!(after.header, expected);
     assert_eq!(after.header.last_offset(), Offset(1001));
 }
@@ -33,7 +36,10 @@ fn append_time_header_has_a_valid_checksum() {
     let after = Batch::parse(&written).unwrap();
     after.check_crc().unwrap();
     assert_ne!(after.header.crc, before.header.crc);
-    assert_eq!(after.header.attributes.timestamp_type(), TimestampType::LogAppendTime);
+    assert_eq!(
+        after.header.attributes.timestamp_type(),
+        TimestampType::LogAppendTime
+    );
     assert_eq!(after.header.codec(), Codec::Lz4);
     assert_eq!(after.header.max_timestamp, Timestamp(99));
     assert_eq!(after.header.base_timestamp, Timestamp(10));

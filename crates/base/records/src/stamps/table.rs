@@ -37,5 +37,8 @@ const STAMPS: [(&str, StampRule); 6] = [
 /// The rule for the header `name`, if it is a stamp.
 #[inline]
 pub(crate) fn stamp_rule(name: &[u8]) -> Option<StampRule> {
-    STAMPS.iter().find(|(stamp, _)| stamp.as_bytes() == name).map(|(_, rule)| *rule)
+    STAMPS
+        .iter()
+        .find(|(stamp, _)| stamp.as_bytes() == name)
+        .map(|(_, rule)| *rule)
 }

@@ -13,7 +13,10 @@
 //! To add an API, write its file and add a line to [`crate::for_each_api`]. The tests then cover
 //! it.
 
-#![expect(missing_docs, reason = "names come from the schema and are documented only where needed")]
+#![expect(
+    missing_docs,
+    reason = "names come from the schema and are documented only where needed"
+)]
 
 pub mod consumer_protocol;
 

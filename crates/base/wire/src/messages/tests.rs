@@ -33,15 +33,33 @@ fn every_message<C: Check>() {
 fn random<M: Message + Generate>(version: i16, seed: u64) -> (M, String) {
     let wire_version = M::version(version).expect("a version of the message");
     let message = M::generate(&mut Dice::new(seed), wire_version);
-    (message, format!("{} version {version} seed {seed}", M::NAME))
+    (
+        message,
+        format!("{} version {version} seed {seed}", M::NAME),
+    )
 }
 
 fn encode<M: Message>(message: &M, version: i16, case: &str) -> Bytes {
-    let encoded = message.encode(version).unwrap_or_else(|e| panic!("{case}: {e}"));
-    let bytes = encoded.to_bytes().unwrap_or_else(|| panic!("{case}: an external piece"));
-    let size = message.measure(version).unwrap_or_else(|e| panic!("{case}: {e}")).total();
-    assert_eq!(size, bytes.len(), "{case}: measured size differs from the encoded size");
-    assert_eq!(encoded.len(), bytes.len(), "{case}: reported size differs from the encoded size");
+    let encoded = message
+        .encode(version)
+        .unwrap_or_else(|e| panic!("{case}: {e}"));
+    let bytes = encoded
+        .to_bytes()
+        .unwrap_or_else(|| panic!("{case}: an external piece"));
+    let size = message
+        .measure(version)
+        .unwrap_or_else(|e| panic!("{case}: {e}"))
+        .total();
+    assert_eq!(
+        size,
+        bytes.len(),
+        "{case}: measured size differs from the encoded size"
+    );
+    assert_eq!(
+        encoded.len(),
+        bytes.len(),
+        "{case}: reported size differs from the encoded size"
+    );
     bytes
 }
 
@@ -133,7 +151,11 @@ fn survives<M: Message>(bytes: Vec<u8>, version: i16, case: &str) -> Result<(), 
     let message = M::decode(&mut Bytes::from(bytes), version)?;
     let again = encode(&message, version, case);
     match M::decode_exact(again.clone(), version) {
-        Ok(decoded) => assert_eq!(encode(&decoded, version, case), again, "{case}: {message:?}"),
+        Ok(decoded) => assert_eq!(
+            encode(&decoded, version, case),
+            again,
+            "{case}: {message:?}"
+        ),
         Err(error) => panic!("{case}: encoded again: {error}"),
     }
     Ok(())
@@ -173,7 +195,9 @@ fn random_bytes_never_panic() {
                     let mut dice = Dice::new(seed);
                     let len = dice.below(200);
                     // Small numbers give longer messages, because they are plausible lengths.
-                    let bytes = (0..len).map(|_| dice.roll().to_le_bytes()[0] & 0x07).collect();
+                    let bytes = (0..len)
+                        .map(|_| dice.roll().to_le_bytes()[0] & 0x07)
+                        .collect();
                     let case = format!("{} version {version} seed {seed}", M::NAME);
                     let _ = survives::<M>(bytes, version, &case);
                 }
@@ -211,8 +235,14 @@ fn huge_declared_lengths_never_allocate() {
     let mut frame = Vec::from(FIXED);
     frame.resize(40, 0);
     let error = MetadataRequest::decode(&mut Bytes::from(frame), 1).expect_err("a billion topics");
-    let expected = crate::DecodeReason::ArrayLength { declared: 1_000_000_000, left: 36 };
-    assert_eq!((error.field, error.reason), ("MetadataRequest.topics", expected));
+    let expected = crate::DecodeReason::ArrayLength {
+        declared: 1_000_000_000,
+        left: 36,
+    };
+    assert_eq!(
+        (error.field, error.reason),
+        ("MetadataRequest.topics", expected)
+    );
 }
 
 /// Small entries that really exist, but whose structs need far more memory than their bytes.
@@ -236,10 +266,16 @@ fn unknown_versions_are_refused() {
     let encoded = MetadataRequest::default().encode(14);
     assert_eq!(
         encoded.expect_err("version 14"),
-        crate::EncodeError::Version { message: "MetadataRequest", version: 14 },
+        crate::EncodeError::Version {
+            message: "MetadataRequest",
+            version: 14
+        },
     );
     let decoded = MetadataRequest::decode(&mut Bytes::from_static(&[0; 40]), -1);
-    assert_eq!(decoded.expect_err("version -1").reason, crate::DecodeReason::Version(-1));
+    assert_eq!(
+        decoded.expect_err("version -1").reason,
+        crate::DecodeReason::Version(-1)
+    );
 }
 
 #[test]
@@ -250,7 +286,12 @@ fn api_keys_match_the_structs() {
         assert_eq!(R::KEY.flexible_since(), R::FLEXIBLE_SINCE, "{}", R::NAME);
         assert_eq!(R::KEY, <R::Response as crate::Response>::KEY, "{}", R::NAME);
         assert_eq!(R::VERSIONS, R::Response::VERSIONS, "{}", R::NAME);
-        assert_eq!(R::FLEXIBLE_SINCE, R::Response::FLEXIBLE_SINCE, "{}", R::NAME);
+        assert_eq!(
+            R::FLEXIBLE_SINCE,
+            R::Response::FLEXIBLE_SINCE,
+            "{}",
+            R::NAME
+        );
         R::KEY
     }
     macro_rules! each {
@@ -259,7 +300,10 @@ fn api_keys_match_the_structs() {
         };
     }
     for_each_api!(each);
-    let in_use = ApiKey::ALL.iter().copied().filter(|key| !key.versions().is_empty());
+    let in_use = ApiKey::ALL
+        .iter()
+        .copied()
+        .filter(|key| !key.versions().is_empty());
     assert_eq!(with_structs, in_use.collect::<Vec<_>>());
 }
 
@@ -269,13 +313,20 @@ fn decoded_text_and_payload_share_the_frame() {
     let bytes = encode(&message, 4, &case);
     let within = |part: &[u8]| bytes.as_ptr_range().contains(&part.as_ptr());
     let decoded = FetchResponse::decode_exact(bytes.clone(), 4).expect("decodes");
-    let topics: Vec<_> = decoded.responses.iter().filter(|topic| !topic.topic.is_empty()).collect();
+    let topics: Vec<_> = decoded
+        .responses
+        .iter()
+        .filter(|topic| !topic.topic.is_empty())
+        .collect();
     assert!(!topics.is_empty(), "this seed must give a topic");
 
     for topic in topics {
         assert!(within(topic.topic.as_bytes()), "{:?}", topic.topic);
         for partition in &topic.partitions {
-            let records = partition.records.as_ref().and_then(crate::Records::to_bytes);
+            let records = partition
+                .records
+                .as_ref()
+                .and_then(crate::Records::to_bytes);
             let records = records.unwrap_or_default();
             assert!(records.is_empty() || within(&records), "{partition:?}");
         }
@@ -292,7 +343,13 @@ fn consumer_payloads_have_a_version_prefix() {
     let payload = subscription.to_payload(0).expect("encodes");
     assert_eq!(payload.as_ref(), b"\0\0\0\0\0\x01\0\x01a\xff\xff\xff\xff");
     let read = ConsumerProtocolSubscription::from_payload(payload).expect("decodes");
-    assert_eq!(read, ConsumerProtocolSubscription { rack_id: None, ..subscription.clone() });
+    assert_eq!(
+        read,
+        ConsumerProtocolSubscription {
+            rack_id: None,
+            ..subscription.clone()
+        }
+    );
 
     // A payload of a future version: known fields are read and the rest is ignored.
     let mut future = subscription.to_payload(3).expect("encodes").to_vec();

@@ -28,7 +28,10 @@ fn large_bytes_are_shared_and_small_ones_copied() {
             Piece::Bytes(Bytes::from_static(b"head")),
             Piece::Bytes(large.clone()),
             Piece::Bytes(small),
-            Piece::External { token: 7, len: 1 << 20 },
+            Piece::External {
+                token: 7,
+                len: 1 << 20
+            },
             Piece::Bytes(Bytes::from_static(b"tail")),
         ]
     );
@@ -37,7 +40,11 @@ fn large_bytes_are_shared_and_small_ones_copied() {
         [_, Piece::Bytes(passed_on), ..] => assert_eq!(passed_on.as_ptr(), large.as_ptr()),
         pieces => panic!("{pieces:?}"),
     }
-    assert_eq!(encoded.to_bytes(), None, "external pieces have no bytes in memory");
+    assert_eq!(
+        encoded.to_bytes(),
+        None,
+        "external pieces have no bytes in memory"
+    );
 }
 
 #[test]

@@ -25,11 +25,20 @@ struct Server {
 
 impl Server {
     async fn start(script: &[(u16, &str)]) -> Server {
-        let env = Env { net: env::Net::system(), ..Sim::new(1).env() };
-        let mut listener = env.net.listen("127.0.0.1:0".parse().unwrap()).await.unwrap();
+        let env = Env {
+            net: env::Net::system(),
+            ..Sim::new(1).env()
+        };
+        let mut listener = env
+            .net
+            .listen("127.0.0.1:0".parse().unwrap())
+            .await
+            .unwrap();
         let url = format!("http://{}", listener.local_address().unwrap());
         let script = Arc::new(Vec::from_iter(
-            script.iter().map(|(status, body)| (*status, body.to_string())),
+            script
+                .iter()
+                .map(|(status, body)| (*status, body.to_string())),
         ));
         let requests = Arc::new(Mutex::new(Vec::new()));
 
@@ -45,7 +54,10 @@ impl Server {
                     .map(|_| " with token"),
             );
             let mut seen = seen.lock();
-            let (status, body) = script.get(seen.len()).cloned().unwrap_or((403, String::new()));
+            let (status, body) = script
+                .get(seen.len())
+                .cloned()
+                .unwrap_or((403, String::new()));
             seen.push(summary);
 
             let response = Response::builder()
@@ -63,7 +75,12 @@ impl Server {
                 connections.spawn(builder.serve_connection(TokioIo::new(stream), answer.clone()));
             }
         });
-        Server { env, url, requests, _serving: serving }
+        Server {
+            env,
+            url,
+            requests,
+            _serving: serving,
+        }
     }
 
     fn bucket(&self) -> Bucket {
@@ -72,7 +89,9 @@ impl Server {
             checksum: None,
             ..config("s3://store")
         };
-        Bucket::open(&self.env, &config).unwrap().with_retry_timeout(Duration::from_secs(60))
+        Bucket::open(&self.env, &config)
+            .unwrap()
+            .with_retry_timeout(Duration::from_secs(60))
     }
 
     fn requests(&self) -> String {
@@ -97,7 +116,11 @@ async fn only_failures_that_can_pass_are_repeated() {
         (301, "PermanentRedirect", false),
     ] {
         let server = Server::start(&[(status, &error(code)), (200, "a")]).await;
-        assert_eq!(server.bucket().get("a", 9).await.is_ok(), is_repeated, "{status} {code}");
+        assert_eq!(
+            server.bucket().get("a", 9).await.is_ok(),
+            is_repeated,
+            "{status} {code}"
+        );
     }
 }
 
@@ -109,8 +132,11 @@ async fn the_refusal_of_a_key_counts_by_its_code() {
             "<DeleteResult><Error><Key>a</Key><Code>{code}</Code><Message>{message}</Message></Error></DeleteResult>"
         )
     };
-    let server =
-        Server::start(&[(200, &refusal("InternalError")), (200, &refusal("AccessDenied"))]).await;
+    let server = Server::start(&[
+        (200, &refusal("InternalError")),
+        (200, &refusal("AccessDenied")),
+    ])
+    .await;
     assert_eq!(
         server.bucket().delete(&["a".to_owned()]).await,
         Err(BucketError::Failed("AccessDenied".to_owned()))
@@ -121,7 +147,11 @@ async fn the_refusal_of_a_key_counts_by_its_code() {
 #[tokio::test]
 async fn a_store_without_delete_objects_deletes_one_by_one() {
     let server = Server::start(&[(501, &error("NotImplemented")), (204, ""), (204, "")]).await;
-    server.bucket().delete(&["a".to_owned(), "b".to_owned()]).await.unwrap();
+    server
+        .bucket()
+        .delete(&["a".to_owned(), "b".to_owned()])
+        .await
+        .unwrap();
     assert_eq!(server.requests(), "POST, DELETE, DELETE");
 }
 
@@ -135,9 +165,18 @@ async fn a_conflict_of_a_conditional_write_is_repeated() {
         (200, "x"),
     ])
     .await;
-    assert_eq!(server.bucket().put_if_absent("a", "x".into()).await, Ok(true));
-    assert_eq!(server.bucket().put_if_absent("a", "y".into()).await, Ok(false));
-    assert_eq!(server.requests(), "PUT if new, PUT if new, GET, PUT if new, GET");
+    assert_eq!(
+        server.bucket().put_if_absent("a", "x".into()).await,
+        Ok(true)
+    );
+    assert_eq!(
+        server.bucket().put_if_absent("a", "y".into()).await,
+        Ok(false)
+    );
+    assert_eq!(
+        server.requests(),
+        "PUT if new, PUT if new, GET, PUT if new, GET"
+    );
 }
 
 #[tokio::test]
@@ -169,8 +208,11 @@ async fn a_container_with_only_a_url_gets_its_own_credentials() {
             r#"{{"AccessKeyId":"{id}","SecretAccessKey":"s","Token":"t","Expiration":"{year}-01-01T00:00:00Z"}}"#
         )
     };
-    let server =
-        Server::start(&[(200, &answer("expired", 1971)), (200, &answer("fresh", 2999))]).await;
+    let server = Server::start(&[
+        (200, &answer("expired", 1971)),
+        (200, &answer("fresh", 2999)),
+    ])
+    .await;
     let connections = ConnectionPool::new(&server.env, None).unwrap();
     let provider = ContainerCredentials::new(
         &server.env,

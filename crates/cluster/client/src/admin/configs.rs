@@ -65,13 +65,19 @@ impl ConfigResource {
     /// A topic by name.
     #[must_use]
     pub fn topic(name: impl Into<String>) -> Self {
-        ConfigResource { kind: ConfigResourceKind::Topic, name: name.into() }
+        ConfigResource {
+            kind: ConfigResourceKind::Topic,
+            name: name.into(),
+        }
     }
 
     /// A broker by id.
     #[must_use]
     pub fn broker(id: i32) -> Self {
-        ConfigResource { kind: ConfigResourceKind::Broker, name: id.to_string() }
+        ConfigResource {
+            kind: ConfigResourceKind::Broker,
+            name: id.to_string(),
+        }
     }
 
     /// Kafka's code for the type of this resource.
@@ -98,9 +104,10 @@ impl ConfigResource {
     /// The node to send config requests for this resource to. Only a broker itself knows its settings. A name that is no broker id stands for all brokers, and goes to the controller.
     fn target_node(&self) -> TargetNode<'static> {
         match self.kind {
-            ConfigResourceKind::Broker | ConfigResourceKind::BrokerLogger => {
-                self.name.parse().map_or(TargetNode::Controller, TargetNode::Node)
-            }
+            ConfigResourceKind::Broker | ConfigResourceKind::BrokerLogger => self
+                .name
+                .parse()
+                .map_or(TargetNode::Controller, TargetNode::Node),
             ConfigResourceKind::Topic | ConfigResourceKind::Group => TargetNode::Any,
         }
     }
@@ -159,7 +166,8 @@ impl Admin {
         resource: &ConfigResource,
         changes: &[(&str, ConfigChange)],
     ) -> Result<(), ClientError> {
-        self.send_config_changes(resource, changes, AlterMode::Apply).await
+        self.send_config_changes(resource, changes, AlterMode::Apply)
+            .await
     }
 
     /// Checks that [`Admin::alter_configs`] would accept the changes, without making them.
@@ -168,7 +176,8 @@ impl Admin {
         resource: &ConfigResource,
         changes: &[(&str, ConfigChange)],
     ) -> Result<(), ClientError> {
-        self.send_config_changes(resource, changes, AlterMode::ValidateOnly).await
+        self.send_config_changes(resource, changes, AlterMode::ValidateOnly)
+            .await
     }
 
     async fn send_config_changes(

@@ -41,36 +41,46 @@ impl Admin {
         &self,
         group_id: &str,
     ) -> Result<GroupDescription, ClientError> {
-        let build_request =
-            |_| DescribeConsumers { group_ids: vec![group_id.into()], ..Default::default() };
-        self.send_with_retries(TargetNode::GroupCoordinator(group_id), build_request, |response| {
-            let group = response
-                .groups
-                .first()
-                .ok_or_else(|| missing_in_response::<DescribeConsumers>(group_id))?;
-            check_error_code::<DescribeConsumers>(
-                group.error_code,
-                group.error_message.as_deref(),
-                || group_subject(group_id),
-            )?;
+        let build_request = |_| DescribeConsumers {
+            group_ids: vec![group_id.into()],
+            ..Default::default()
+        };
+        self.send_with_retries(
+            TargetNode::GroupCoordinator(group_id),
+            build_request,
+            |response| {
+                let group = response
+                    .groups
+                    .first()
+                    .ok_or_else(|| missing_in_response::<DescribeConsumers>(group_id))?;
+                check_error_code::<DescribeConsumers>(
+                    group.error_code,
+                    group.error_message.as_deref(),
+                    || group_subject(group_id),
+                )?;
 
-            let members = group.members.iter().map(|described| {
-                let topics = described.assignment.topic_partitions.iter();
-                let assigned = topics.map(|topic| (&topic.topic_name, &topic.partitions));
-                build_member(
-                    [&described.member_id, &described.client_id, &described.client_host],
-                    described.instance_id.as_ref(),
-                    assigned,
-                )
-            });
+                let members = group.members.iter().map(|described| {
+                    let topics = described.assignment.topic_partitions.iter();
+                    let assigned = topics.map(|topic| (&topic.topic_name, &topic.partitions));
+                    build_member(
+                        [
+                            &described.member_id,
+                            &described.client_id,
+                            &described.client_host,
+                        ],
+                        described.instance_id.as_ref(),
+                        assigned,
+                    )
+                });
 
-            Ok(GroupKind::Consumer.description(
-                group_id,
-                &group.group_state,
-                &group.assignor_name,
-                members.collect(),
-            ))
-        })
+                Ok(GroupKind::Consumer.description(
+                    group_id,
+                    &group.group_state,
+                    &group.assignor_name,
+                    members.collect(),
+                ))
+            },
+        )
         .await
     }
 
@@ -79,36 +89,46 @@ impl Admin {
         &self,
         group_id: &str,
     ) -> Result<GroupDescription, ClientError> {
-        let build_request =
-            |_| DescribeShare { group_ids: vec![group_id.into()], ..Default::default() };
-        self.send_with_retries(TargetNode::GroupCoordinator(group_id), build_request, |response| {
-            let group = response
-                .groups
-                .first()
-                .ok_or_else(|| missing_in_response::<DescribeShare>(group_id))?;
-            check_error_code::<DescribeShare>(
-                group.error_code,
-                group.error_message.as_deref(),
-                || group_subject(group_id),
-            )?;
+        let build_request = |_| DescribeShare {
+            group_ids: vec![group_id.into()],
+            ..Default::default()
+        };
+        self.send_with_retries(
+            TargetNode::GroupCoordinator(group_id),
+            build_request,
+            |response| {
+                let group = response
+                    .groups
+                    .first()
+                    .ok_or_else(|| missing_in_response::<DescribeShare>(group_id))?;
+                check_error_code::<DescribeShare>(
+                    group.error_code,
+                    group.error_message.as_deref(),
+                    || group_subject(group_id),
+                )?;
 
-            let members = group.members.iter().map(|described| {
-                let topics = described.assignment.topic_partitions.iter();
-                let assigned = topics.map(|topic| (&topic.topic_name, &topic.partitions));
-                build_member(
-                    [&described.member_id, &described.client_id, &described.client_host],
-                    None,
-                    assigned,
-                )
-            });
+                let members = group.members.iter().map(|described| {
+                    let topics = described.assignment.topic_partitions.iter();
+                    let assigned = topics.map(|topic| (&topic.topic_name, &topic.partitions));
+                    build_member(
+                        [
+                            &described.member_id,
+                            &described.client_id,
+                            &described.client_host,
+                        ],
+                        None,
+                        assigned,
+                    )
+                });
 
-            // RocketMQ 5 clients also consume through share groups. With only such members, the broker reports `Empty`, so that Kafka's tools can still reset the group. Report the real state here.
-            let (state, assignor) = match (&*group.group_state, group.members.is_empty()) {
-                ("Empty", false) => ("Stable", ROCKETMQ_PROTOCOL),
-                (state, _) => (state, &*group.assignor_name),
-            };
-            Ok(GroupKind::Share.description(group_id, state, assignor, members.collect()))
-        })
+                // RocketMQ 5 clients also consume through share groups. With only such members, the broker reports `Empty`, so that Kafka's tools can still reset the group. Report the real state here.
+                let (state, assignor) = match (&*group.group_state, group.members.is_empty()) {
+                    ("Empty", false) => ("Stable", ROCKETMQ_PROTOCOL),
+                    (state, _) => (state, &*group.assignor_name),
+                };
+                Ok(GroupKind::Share.description(group_id, state, assignor, members.collect()))
+            },
+        )
         .await
     }
 
@@ -117,27 +137,40 @@ impl Admin {
         &self,
         group_id: &str,
     ) -> Result<GroupDescription, ClientError> {
-        let build_request =
-            |_| DescribeStreams { group_ids: vec![group_id.into()], ..Default::default() };
-        self.send_with_retries(TargetNode::GroupCoordinator(group_id), build_request, |response| {
-            let group = response
-                .groups
-                .first()
-                .ok_or_else(|| missing_in_response::<DescribeStreams>(group_id))?;
-            check_error_code::<DescribeStreams>(
-                group.error_code,
-                group.error_message.as_deref(),
-                || group_subject(group_id),
-            )?;
-            let topology =
-                group.topology.as_ref().and_then(|topology| topology.subtopologies.as_deref());
-            let members = group
-                .members
-                .iter()
-                .map(|described| streams_member(described, topology.unwrap_or_default()));
-            // Streams groups report no assignor.
-            Ok(GroupKind::Streams.description(group_id, &group.group_state, "", members.collect()))
-        })
+        let build_request = |_| DescribeStreams {
+            group_ids: vec![group_id.into()],
+            ..Default::default()
+        };
+        self.send_with_retries(
+            TargetNode::GroupCoordinator(group_id),
+            build_request,
+            |response| {
+                let group = response
+                    .groups
+                    .first()
+                    .ok_or_else(|| missing_in_response::<DescribeStreams>(group_id))?;
+                check_error_code::<DescribeStreams>(
+                    group.error_code,
+                    group.error_message.as_deref(),
+                    || group_subject(group_id),
+                )?;
+                let topology = group
+                    .topology
+                    .as_ref()
+                    .and_then(|topology| topology.subtopologies.as_deref());
+                let members = group
+                    .members
+                    .iter()
+                    .map(|described| streams_member(described, topology.unwrap_or_default()));
+                // Streams groups report no assignor.
+                Ok(GroupKind::Streams.description(
+                    group_id,
+                    &group.group_state,
+                    "",
+                    members.collect(),
+                ))
+            },
+        )
         .await
     }
 
@@ -151,18 +184,26 @@ impl Admin {
                 topics: None,
             }],
         };
-        self.send_with_retries(TargetNode::GroupCoordinator(group_id), build_request, |response| {
-            let group = response
-                .groups
-                .first()
-                .ok_or_else(|| missing_in_response::<DescribeOffsets>(group_id))?;
-            check_error_code::<DescribeOffsets>(
-                group.error_code,
-                group.error_message.as_deref(),
-                || group_subject(group_id),
-            )?;
-            Ok(group.topics.iter().map(|topic| topic.topic_name.to_string()).collect())
-        })
+        self.send_with_retries(
+            TargetNode::GroupCoordinator(group_id),
+            build_request,
+            |response| {
+                let group = response
+                    .groups
+                    .first()
+                    .ok_or_else(|| missing_in_response::<DescribeOffsets>(group_id))?;
+                check_error_code::<DescribeOffsets>(
+                    group.error_code,
+                    group.error_message.as_deref(),
+                    || group_subject(group_id),
+                )?;
+                Ok(group
+                    .topics
+                    .iter()
+                    .map(|topic| topic.topic_name.to_string())
+                    .collect())
+            },
+        )
         .await
     }
 
@@ -175,39 +216,43 @@ impl Admin {
                 topics: None,
             }],
         };
-        self.send_with_retries(TargetNode::GroupCoordinator(group_id), build_request, |response| {
-            let group = response
-                .groups
-                .first()
-                .ok_or_else(|| missing_in_response::<DescribeOffsets>(group_id))?;
-            check_error_code::<DescribeOffsets>(
-                group.error_code,
-                group.error_message.as_deref(),
-                || group_subject(group_id),
-            )?;
+        self.send_with_retries(
+            TargetNode::GroupCoordinator(group_id),
+            build_request,
+            |response| {
+                let group = response
+                    .groups
+                    .first()
+                    .ok_or_else(|| missing_in_response::<DescribeOffsets>(group_id))?;
+                check_error_code::<DescribeOffsets>(
+                    group.error_code,
+                    group.error_message.as_deref(),
+                    || group_subject(group_id),
+                )?;
 
-            let mut offsets = Vec::new();
-            for topic in &group.topics {
-                for partition in &topic.partitions {
-                    let topic_partition =
-                        TopicPartition::new(&*topic.topic_name, partition.partition_index);
-                    check_error_code::<DescribeOffsets>(
-                        partition.error_code,
-                        partition.error_message.as_deref(),
-                        || topic_partition.to_string(),
-                    )?;
-                    let start = Offset(partition.start_offset);
-                    let lag = (partition.lag >= 0).then_some(partition.lag);
-                    // A negative start offset means that the group has not read the partition yet.
-                    offsets.extend((start.0 >= 0).then_some(ShareOffset {
-                        topic_partition,
-                        start_offset: start,
-                        lag,
-                    }));
+                let mut offsets = Vec::new();
+                for topic in &group.topics {
+                    for partition in &topic.partitions {
+                        let topic_partition =
+                            TopicPartition::new(&*topic.topic_name, partition.partition_index);
+                        check_error_code::<DescribeOffsets>(
+                            partition.error_code,
+                            partition.error_message.as_deref(),
+                            || topic_partition.to_string(),
+                        )?;
+                        let start = Offset(partition.start_offset);
+                        let lag = (partition.lag >= 0).then_some(partition.lag);
+                        // A negative start offset means that the group has not read the partition yet.
+                        offsets.extend((start.0 >= 0).then_some(ShareOffset {
+                            topic_partition,
+                            start_offset: start,
+                            lag,
+                        }));
+                    }
                 }
-            }
-            Ok(offsets)
-        })
+                Ok(offsets)
+            },
+        )
         .await
     }
 
@@ -228,21 +273,38 @@ impl Admin {
             );
         }
 
-        let topics = topics.into_iter().map(|(name, partitions)| {
-            AlterShareGroupOffsetsRequestTopic { topic_name: name.into(), partitions }
-        });
-        let request = AlterOffsets { group_id: group_id.into(), topics: topics.collect() };
+        let topics =
+            topics
+                .into_iter()
+                .map(|(name, partitions)| AlterShareGroupOffsetsRequestTopic {
+                    topic_name: name.into(),
+                    partitions,
+                });
+        let request = AlterOffsets {
+            group_id: group_id.into(),
+            topics: topics.collect(),
+        };
         let build_request = |_| request.clone();
-        self.send_with_retries(TargetNode::GroupCoordinator(group_id), build_request, |response| {
-            let partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
-            std::iter::once((response.error_code, &response.error_message))
-                .chain(partitions.map(|partition| (partition.error_code, &partition.error_message)))
-                .try_for_each(|(code, text)| {
-                    check_error_code::<AlterOffsets>(code, text.as_deref(), || {
-                        group_subject(group_id)
+        self.send_with_retries(
+            TargetNode::GroupCoordinator(group_id),
+            build_request,
+            |response| {
+                let partitions = response
+                    .responses
+                    .iter()
+                    .flat_map(|topic| &topic.partitions);
+                std::iter::once((response.error_code, &response.error_message))
+                    .chain(
+                        partitions
+                            .map(|partition| (partition.error_code, &partition.error_message)),
+                    )
+                    .try_for_each(|(code, text)| {
+                        check_error_code::<AlterOffsets>(code, text.as_deref(), || {
+                            group_subject(group_id)
+                        })
                     })
-                })
-        })
+            },
+        )
         .await
     }
 }
@@ -255,7 +317,9 @@ pub(super) fn build_member<'a>(
 ) -> GroupMember {
     let partitions = assigned.flat_map(|(topic, partition_indexes)| {
         let topic: Arc<str> = Arc::from(&**topic);
-        partition_indexes.iter().map(move |index| TopicPartition::new(topic.clone(), *index))
+        partition_indexes
+            .iter()
+            .map(move |index| TopicPartition::new(topic.clone(), *index))
     });
     GroupMember {
         id: id.to_string(),
@@ -270,28 +334,46 @@ pub(super) fn build_member<'a>(
 
 /// Converts a member from a StreamsGroupDescribe response. Its partitions are the source partitions of its active tasks. Warm-up tasks count as standby tasks.
 fn streams_member(described: &streams::Member, topology: &[streams::Subtopology]) -> GroupMember {
-    let streams::Assignment { active_tasks, standby_tasks, warmup_tasks } = &described.assignment;
+    let streams::Assignment {
+        active_tasks,
+        standby_tasks,
+        warmup_tasks,
+    } = &described.assignment;
     let assigned = active_tasks.iter().flat_map(|tasks| {
         let subtopologies = topology
             .iter()
             .filter(|subtopology| subtopology.subtopology_id == tasks.subtopology_id);
         let topics = subtopologies.flat_map(|subtopology| {
-            subtopology
-                .source_topics
-                .iter()
-                .chain(subtopology.repartition_source_topics.iter().map(|topic| &topic.name))
+            subtopology.source_topics.iter().chain(
+                subtopology
+                    .repartition_source_topics
+                    .iter()
+                    .map(|topic| &topic.name),
+            )
         });
         topics.map(|topic| (topic, &tasks.partitions))
     });
 
     let task_names = |tasks: &streams::TaskIds| -> Vec<String> {
-        tasks.partitions.iter().map(|id| format!("{}_{id}", tasks.subtopology_id)).collect()
+        tasks
+            .partitions
+            .iter()
+            .map(|id| format!("{}_{id}", tasks.subtopology_id))
+            .collect()
     };
     GroupMember {
         active_tasks: active_tasks.iter().flat_map(task_names).collect(),
-        standby_tasks: standby_tasks.iter().chain(warmup_tasks).flat_map(task_names).collect(),
+        standby_tasks: standby_tasks
+            .iter()
+            .chain(warmup_tasks)
+            .flat_map(task_names)
+            .collect(),
         ..build_member(
-            [&described.member_id, &described.client_id, &described.client_host],
+            [
+                &described.member_id,
+                &described.client_id,
+                &described.client_host,
+            ],
             described.instance_id.as_ref(),
             assigned,
         )

@@ -59,7 +59,11 @@ pub(crate) struct Committer {
 impl Committer {
     /// The identity of a caller that is not a member of the group, such as an administrator.
     pub(crate) fn non_member() -> Self {
-        Committer { generation: -1, member_id: Str::EMPTY, instance_id: None }
+        Committer {
+            generation: -1,
+            member_id: Str::EMPTY,
+            instance_id: None,
+        }
     }
 }
 
@@ -90,7 +94,13 @@ pub(crate) async fn fetch(
     group: &str,
     topic_partitions: Option<&[TopicPartition]>,
 ) -> Result<Vec<CommittedOffset>, ClientError> {
-    fetch_with_stability(cluster, group, topic_partitions, OffsetStability::AllowUnstable).await
+    fetch_with_stability(
+        cluster,
+        group,
+        topic_partitions,
+        OffsetStability::AllowUnstable,
+    )
+    .await
 }
 
 /// Fetches a group's committed offsets for `topic_partitions`, or for all partitions. After a retriable error, looks up the coordinator again and retries until the request timeout.
@@ -121,37 +131,58 @@ async fn fetch_once(
     topic_partitions: Option<&[TopicPartition]>,
     stability: OffsetStability,
 ) -> Result<Vec<CommittedOffset>, ClientError> {
-    let coordinator = cluster.connect_to_coordinator(CoordinatorKind::Group, group).await?;
-    let version = coordinator.version::<OffsetFetchRequest>()?.min(TOPIC_NAMES_MAX_VERSION);
+    let coordinator = cluster
+        .connect_to_coordinator(CoordinatorKind::Group, group)
+        .await?;
+    let version = coordinator
+        .version::<OffsetFetchRequest>()?
+        .min(TOPIC_NAMES_MAX_VERSION);
     let topics = topic_partitions.map(group_by_topic);
     let request = if version >= MULTI_GROUP_MIN_VERSION {
         let topics = topics.map(|topics| {
-            let topics = topics.into_iter().map(|(name, partitions)| OffsetFetchRequestTopics {
-                name: name.into(),
-                partition_indexes: partitions,
-                ..OffsetFetchRequestTopics::default()
-            });
+            let topics = topics
+                .into_iter()
+                .map(|(name, partitions)| OffsetFetchRequestTopics {
+                    name: name.into(),
+                    partition_indexes: partitions,
+                    ..OffsetFetchRequestTopics::default()
+                });
             topics.collect()
         });
 
         let group_id = group.into();
-        let request_group =
-            OffsetFetchRequestGroup { group_id, topics, ..OffsetFetchRequestGroup::default() };
-        OffsetFetchRequest { groups: vec![request_group], ..OffsetFetchRequest::default() }
+        let request_group = OffsetFetchRequestGroup {
+            group_id,
+            topics,
+            ..OffsetFetchRequestGroup::default()
+        };
+        OffsetFetchRequest {
+            groups: vec![request_group],
+            ..OffsetFetchRequest::default()
+        }
     } else {
         let topics = topics.map(|topics| {
-            let topics = topics.into_iter().map(|(name, partitions)| OffsetFetchRequestTopic {
-                name: name.into(),
-                partition_indexes: partitions,
-            });
+            let topics = topics
+                .into_iter()
+                .map(|(name, partitions)| OffsetFetchRequestTopic {
+                    name: name.into(),
+                    partition_indexes: partitions,
+                });
             topics.collect()
         });
-        OffsetFetchRequest { group_id: group.into(), topics, ..OffsetFetchRequest::default() }
+        OffsetFetchRequest {
+            group_id: group.into(),
+            topics,
+            ..OffsetFetchRequest::default()
+        }
     };
 
     let require_stable =
         stability == OffsetStability::RequireStable && version >= REQUIRE_STABLE_MIN_VERSION;
-    let request = OffsetFetchRequest { require_stable, ..request };
+    let request = OffsetFetchRequest {
+        require_stable,
+        ..request
+    };
     let timeout = cluster.options().request_timeout;
     let response = coordinator.send_version(&request, version, timeout).await?;
     parse_offset_fetch(response, group)
@@ -174,7 +205,10 @@ fn parse_offset_fetch(
     let mut committed = Vec::new();
     let mut add_offset =
         |topic: &Arc<str>, partition, offset, epoch, metadata: Option<Str>, code| {
-            let topic_partition = TopicPartition { topic: topic.clone(), partition };
+            let topic_partition = TopicPartition {
+                topic: topic.clone(),
+                partition,
+            };
             check_code(code, &|| format!("{topic_partition} in group '{group}'"))?;
             if offset >= 0 {
                 committed.push(CommittedOffset {
@@ -263,7 +297,10 @@ async fn commit_once(
             committed_leader_epoch: commit.leader_epoch.0,
             committed_metadata: Some(commit.metadata.as_deref().unwrap_or_default().into()),
         };
-        match topics.iter_mut().find(|topic| *topic.name == *commit.topic_partition.topic) {
+        match topics
+            .iter_mut()
+            .find(|topic| *topic.name == *commit.topic_partition.topic)
+        {
             Some(topic) => topic.partitions.push(partition),
             None => topics.push(OffsetCommitRequestTopic {
                 name: (&*commit.topic_partition.topic).into(),
@@ -282,17 +319,25 @@ async fn commit_once(
         ..OffsetCommitRequest::default()
     };
 
-    let coordinator = cluster.connect_to_coordinator(CoordinatorKind::Group, group).await?;
-    let version = coordinator.version::<OffsetCommitRequest>()?.min(TOPIC_NAMES_MAX_VERSION);
+    let coordinator = cluster
+        .connect_to_coordinator(CoordinatorKind::Group, group)
+        .await?;
+    let version = coordinator
+        .version::<OffsetCommitRequest>()?
+        .min(TOPIC_NAMES_MAX_VERSION);
     let timeout = cluster.options().request_timeout;
     let response = coordinator.send_version(&request, version, timeout).await?;
     for topic in &response.topics {
         for partition in &topic.partitions {
-            ErrorCode::from_wire(partition.error_code).ok().map_err(|code| {
-                let subject =
-                    format!("{}-{} in group '{group}'", topic.name, partition.partition_index);
-                ClientError::broker(OffsetCommitRequest::KEY.name(), subject, code, None)
-            })?;
+            ErrorCode::from_wire(partition.error_code)
+                .ok()
+                .map_err(|code| {
+                    let subject = format!(
+                        "{}-{} in group '{group}'",
+                        topic.name, partition.partition_index
+                    );
+                    ClientError::broker(OffsetCommitRequest::KEY.name(), subject, code, None)
+                })?;
         }
     }
     Ok(())

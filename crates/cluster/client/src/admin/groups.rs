@@ -33,7 +33,9 @@ impl GroupListing {
     /// Whether it is a share group.
     #[must_use]
     pub fn is_share(&self) -> bool {
-        self.kind.as_ref().is_some_and(|kind| kind.eq_ignore_ascii_case("share"))
+        self.kind
+            .as_ref()
+            .is_some_and(|kind| kind.eq_ignore_ascii_case("share"))
     }
 }
 
@@ -53,7 +55,13 @@ impl Admin {
         let nodes = if require_all_brokers {
             Vec::from_iter(self.cluster.info().brokers.iter().map(|broker| broker.id))
         } else {
-            Vec::from_iter(self.cluster.connect_to_all().await?.into_iter().map(|(id, _)| id))
+            Vec::from_iter(
+                self.cluster
+                    .connect_to_all()
+                    .await?
+                    .into_iter()
+                    .map(|(id, _)| id),
+            )
         };
 
         let mut groups = Vec::new();
@@ -109,7 +117,11 @@ impl Admin {
             share_or_streams = self.describe_streams_group(group_id).await;
         }
         // If no kind matches, report the error of DescribeGroups, which every broker supports.
-        if is_other_kind(&share_or_streams) { classic } else { share_or_streams }
+        if is_other_kind(&share_or_streams) {
+            classic
+        } else {
+            share_or_streams
+        }
     }
 
     /// Describes a group with DescribeGroups. Fails with `GroupIdNotFound` if it does not exist, also on older brokers.
@@ -121,46 +133,61 @@ impl Admin {
             groups: vec![group_id.into()],
             ..DescribeGroupsRequest::default()
         };
-        self.send_with_retries(TargetNode::GroupCoordinator(group_id), build_request, |response| {
-            let Some(group) = response.groups.into_iter().next() else {
-                return Err(missing_in_response::<DescribeGroupsRequest>(group_id));
-            };
+        self.send_with_retries(
+            TargetNode::GroupCoordinator(group_id),
+            build_request,
+            |response| {
+                let Some(group) = response.groups.into_iter().next() else {
+                    return Err(missing_in_response::<DescribeGroupsRequest>(group_id));
+                };
 
-            let message = group.error_message.as_deref();
-            check_error_code::<DescribeGroupsRequest>(group.error_code, message, || {
-                group_subject(group_id)
-            })?;
-            if *group.group_state == *"Dead" {
-                // Older brokers report a missing group as dead.
-                let code = ErrorCode::GroupIdNotFound;
-                let api = DescribeGroupsRequest::KEY.name();
-                return Err(ClientError::broker(api, group_subject(group_id), code, None));
-            }
+                let message = group.error_message.as_deref();
+                check_error_code::<DescribeGroupsRequest>(group.error_code, message, || {
+                    group_subject(group_id)
+                })?;
+                if *group.group_state == *"Dead" {
+                    // Older brokers report a missing group as dead.
+                    let code = ErrorCode::GroupIdNotFound;
+                    let api = DescribeGroupsRequest::KEY.name();
+                    return Err(ClientError::broker(
+                        api,
+                        group_subject(group_id),
+                        code,
+                        None,
+                    ));
+                }
 
-            Ok(GroupDescription {
-                id: group.group_id.to_string(),
-                kind: GroupKind::Classic,
-                state: group.group_state.to_string(),
-                protocol_type: group.protocol_type.to_string(),
-                protocol: group.protocol_data.to_string(),
-                members: group.members.iter().map(classic_member).collect(),
-            })
-        })
+                Ok(GroupDescription {
+                    id: group.group_id.to_string(),
+                    kind: GroupKind::Classic,
+                    state: group.group_state.to_string(),
+                    protocol_type: group.protocol_type.to_string(),
+                    protocol: group.protocol_data.to_string(),
+                    members: group.members.iter().map(classic_member).collect(),
+                })
+            },
+        )
         .await
     }
 
     /// Deletes a group without members, together with its offsets.
     #[env::boxed]
     pub async fn delete_group(&self, group_id: &str) -> Result<(), ClientError> {
-        let build_request = |_| DeleteGroupsRequest { groups_names: vec![group_id.into()] };
-        self.send_with_retries(TargetNode::GroupCoordinator(group_id), build_request, |response| {
-            let Some(result) = response.results.into_iter().next() else {
-                return Err(missing_in_response::<DeleteGroupsRequest>(group_id));
-            };
-            check_error_code::<DeleteGroupsRequest>(result.error_code, None, || {
-                group_subject(group_id)
-            })
-        })
+        let build_request = |_| DeleteGroupsRequest {
+            groups_names: vec![group_id.into()],
+        };
+        self.send_with_retries(
+            TargetNode::GroupCoordinator(group_id),
+            build_request,
+            |response| {
+                let Some(result) = response.results.into_iter().next() else {
+                    return Err(missing_in_response::<DeleteGroupsRequest>(group_id));
+                };
+                check_error_code::<DeleteGroupsRequest>(result.error_code, None, || {
+                    group_subject(group_id)
+                })
+            },
+        )
         .await
     }
 
@@ -227,10 +254,14 @@ impl Admin {
 /// Converts a member from a DescribeGroups response. It has no partitions if its assignment is not in the consumer protocol's format.
 fn classic_member(member: &DescribedGroupMember) -> GroupMember {
     let assignment = ConsumerProtocolAssignment::from_payload(member.member_assignment.clone());
-    let assigned = assignment.map(|assignment| assignment.assigned_partitions).unwrap_or_default();
+    let assigned = assignment
+        .map(|assignment| assignment.assigned_partitions)
+        .unwrap_or_default();
     group_kinds::build_member(
         [&member.member_id, &member.client_id, &member.client_host],
         member.group_instance_id.as_ref(),
-        assigned.iter().map(|topic| (&topic.topic, &topic.partitions)),
+        assigned
+            .iter()
+            .map(|topic| (&topic.topic, &topic.partitions)),
     )
 }

@@ -64,9 +64,13 @@ impl Admin {
                     })
                     .collect();
                 brokers.sort_by_key(|(broker, _)| broker.id);
-                Ok(ClusterNodes { cluster_id: response.cluster_id.to_string(), brokers })
+                Ok(ClusterNodes {
+                    cluster_id: response.cluster_id.to_string(),
+                    brokers,
+                })
             };
-        self.send_with_retries(TargetNode::Any, build_request, parse_response).await
+        self.send_with_retries(TargetNode::Any, build_request, parse_response)
+            .await
     }
 
     /// Removes a node from the cluster.
@@ -98,7 +102,10 @@ impl Admin {
             let message = response.error_message.as_deref();
             check_error_code::<DescribeQuorumRequest>(code, message, subject)?;
 
-            let partition = response.topics.first().and_then(|topic| topic.partitions.first());
+            let partition = response
+                .topics
+                .first()
+                .and_then(|topic| topic.partitions.first());
             let partition = partition
                 .ok_or_else(|| missing_in_response::<DescribeQuorumRequest>(METADATA_TOPIC))?;
             let code = partition.error_code;
@@ -106,10 +113,19 @@ impl Admin {
             check_error_code::<DescribeQuorumRequest>(code, message, subject)?;
             Ok(QuorumMembers {
                 leader: Some(partition.leader_id).filter(|id| *id >= 0),
-                voters: partition.current_voters.iter().map(|voter| voter.replica_id).collect(),
-                observers: partition.observers.iter().map(|node| node.replica_id).collect(),
+                voters: partition
+                    .current_voters
+                    .iter()
+                    .map(|voter| voter.replica_id)
+                    .collect(),
+                observers: partition
+                    .observers
+                    .iter()
+                    .map(|node| node.replica_id)
+                    .collect(),
             })
         };
-        self.send_with_retries(TargetNode::Any, build_request, parse_response).await
+        self.send_with_retries(TargetNode::Any, build_request, parse_response)
+            .await
     }
 }

@@ -62,10 +62,13 @@ impl Admin {
     ) -> Result<(), ClientError> {
         let mut request = AlterUserScramCredentialsRequest::default();
         match password {
-            None => request
-                .deletions
-                .push(ScramCredentialDeletion { name: user.into(), mechanism: hash as i8 }),
-            Some(password) => request.upsertions.push(self.scram_upsertion(user, hash, password)),
+            None => request.deletions.push(ScramCredentialDeletion {
+                name: user.into(),
+                mechanism: hash as i8,
+            }),
+            Some(password) => request
+                .upsertions
+                .push(self.scram_upsertion(user, hash, password)),
         }
         self.alter_user(user, request).await.map(drop)
     }
@@ -76,8 +79,9 @@ impl Admin {
         user: &str,
         password: &Secret,
     ) -> Result<bool, ClientError> {
-        let upsertions =
-            ScramHash::ALL.map(|hash| self.scram_upsertion(user, hash, password)).into();
+        let upsertions = ScramHash::ALL
+            .map(|hash| self.scram_upsertion(user, hash, password))
+            .into();
         self.alter_user(
             user,
             AlterUserScramCredentialsRequest {
@@ -137,7 +141,9 @@ impl Admin {
         };
 
         let response = self
-            .send_to_controller(request, "the ACLs", |response| response.error_message.clone())
+            .send_to_controller(request, "the ACLs", |response| {
+                response.error_message.clone()
+            })
             .await?;
         let pairs = response
             .resources
@@ -159,9 +165,14 @@ impl Admin {
 
     /// Adds ACLs.
     pub async fn add_acls(&self, acls: &[Acl]) -> Result<(), ClientError> {
-        let request = CreateAclsRequest { creations: acls.iter().map(acl_to_wire).collect() };
+        let request = CreateAclsRequest {
+            creations: acls.iter().map(acl_to_wire).collect(),
+        };
         self.send_to_controller(request, "the ACLs", |response| {
-            response.results.iter().find_map(|result| result.error_message.clone())
+            response
+                .results
+                .iter()
+                .find_map(|result| result.error_message.clone())
         })
         .await
         .map(drop)
@@ -169,16 +180,21 @@ impl Admin {
 
     /// Deletes exactly these ACLs: each becomes a DeleteAcls filter that matches nothing else.
     pub async fn remove_acls(&self, acls: &[Acl]) -> Result<(), ClientError> {
-        let filters = acls.iter().map(acl_to_wire).map(|creation| DeleteAclsFilter {
-            resource_type_filter: creation.resource_type,
-            resource_name_filter: Some(creation.resource_name),
-            pattern_type_filter: creation.resource_pattern_type,
-            principal_filter: Some(creation.principal),
-            host_filter: Some(creation.host),
-            operation: creation.operation,
-            permission_type: creation.permission_type,
-        });
-        let request = DeleteAclsRequest { filters: filters.collect() };
+        let filters = acls
+            .iter()
+            .map(acl_to_wire)
+            .map(|creation| DeleteAclsFilter {
+                resource_type_filter: creation.resource_type,
+                resource_name_filter: Some(creation.resource_name),
+                pattern_type_filter: creation.resource_pattern_type,
+                principal_filter: Some(creation.principal),
+                host_filter: Some(creation.host),
+                operation: creation.operation,
+                permission_type: creation.permission_type,
+            });
+        let request = DeleteAclsRequest {
+            filters: filters.collect(),
+        };
         self.send_to_controller(request, "the ACLs", |response| {
             response.filter_results.first()?.error_message.clone()
         })
@@ -191,9 +207,11 @@ impl Admin {
         &self,
     ) -> Result<BTreeMap<QuotaEntity, BTreeMap<QuotaKind, f64>>, ClientError> {
         let response = self
-            .send_to_controller(DescribeClientQuotasRequest::default(), "the quotas", |response| {
-                response.error_message.clone()
-            })
+            .send_to_controller(
+                DescribeClientQuotasRequest::default(),
+                "the quotas",
+                |response| response.error_message.clone(),
+            )
             .await?;
         let entries = response.entries.iter().flatten().filter_map(|entry| {
             let parts = entry
@@ -224,8 +242,14 @@ impl Admin {
             value: rate.unwrap_or_default(),
             remove: rate.is_none(),
         });
-        let entries = vec![RequestEntryData { entity: parts.collect(), ops: ops.collect() }];
-        let request = AlterClientQuotasRequest { entries, validate_only: false };
+        let entries = vec![RequestEntryData {
+            entity: parts.collect(),
+            ops: ops.collect(),
+        }];
+        let request = AlterClientQuotasRequest {
+            entries,
+            validate_only: false,
+        };
         self.send_to_controller(request, &entity.to_string(), |response| {
             response.entries.first()?.error_message.clone()
         })
@@ -248,7 +272,8 @@ impl Admin {
             )?;
             Ok(response)
         };
-        self.send_with_retries(TargetNode::Controller, |_| request.clone(), parse_response).await
+        self.send_with_retries(TargetNode::Controller, |_| request.clone(), parse_response)
+            .await
     }
 }
 

@@ -100,7 +100,10 @@ impl Admin {
             };
             if version >= DELETE_BY_ID_MIN_VERSION {
                 let name = Some(name.into());
-                request.topics = vec![DeleteTopicState { name, ..DeleteTopicState::default() }];
+                request.topics = vec![DeleteTopicState {
+                    name,
+                    ..DeleteTopicState::default()
+                }];
             } else {
                 request.topic_names = vec![name.into()];
             }
@@ -165,7 +168,10 @@ impl Admin {
         topic_partition: &TopicPartition,
         before: Option<Offset>,
     ) -> Result<Offset, ClientError> {
-        let leader = self.cluster.leader(&topic_partition.topic, topic_partition.partition).await?;
+        let leader = self
+            .cluster
+            .leader(&topic_partition.topic, topic_partition.partition)
+            .await?;
         let build_request = |_| DeleteRecordsRequest {
             topics: vec![DeleteRecordsTopic {
                 name: (&*topic_partition.topic).into(),
@@ -178,7 +184,10 @@ impl Admin {
             timeout_ms: CHANGE_TIMEOUT_MS,
         };
         self.send_with_retries(TargetNode::Node(leader.node), build_request, |response| {
-            let mut results = response.topics.into_iter().flat_map(|topic| topic.partitions);
+            let mut results = response
+                .topics
+                .into_iter()
+                .flat_map(|topic| topic.partitions);
             let Some(result) = results.next() else {
                 return Err(missing_in_response::<DeleteRecordsRequest>(
                     topic_partition.to_string(),
@@ -200,9 +209,9 @@ fn topic_subject(topic: &str) -> String {
 /// Turns the code `UnknownTopicOrPartition` into an error that is not retried. Passes every other code.
 fn fail_if_unknown_topic(code: i16, name: &str) -> Result<(), ClientError> {
     match wire::ErrorCode::from_wire(code) {
-        wire::ErrorCode::UnknownTopicOrPartition => {
-            Err(ClientError::UnknownTopic { topic: name.to_owned() })
-        }
+        wire::ErrorCode::UnknownTopicOrPartition => Err(ClientError::UnknownTopic {
+            topic: name.to_owned(),
+        }),
         _ => Ok(()),
     }
 }

@@ -25,7 +25,10 @@ fn addresses_are_understood_as_people_write_them() {
     check("::1", &["[::1]:9092"]);
     check("PLAINTEXT://[2001:db8::1]:9092", &["[2001:db8::1]:9092"]);
     check("fe80::1%eth0", &["[fe80::1%eth0]:9092"]);
-    check("2001:db8:0:0:0:0:1:9092", &["[2001:db8:0:0:0:0:1:9092]:9092"]);
+    check(
+        "2001:db8:0:0:0:0:1:9092",
+        &["[2001:db8:0:0:0:0:1:9092]:9092"],
+    );
 }
 
 #[test]
@@ -44,7 +47,10 @@ fn what_cannot_be_meant_is_refused_with_its_cause() {
         ("host:9092/topic", "no path"),
         ("[::1", "']' is missing"),
         ("[::1]9092", "write [::1]:9092"),
-        ("2001:db8::1:9092", "write [2001:db8::1]:9092 or [2001:db8::1:9092]:9092"),
+        (
+            "2001:db8::1:9092",
+            "write [2001:db8::1]:9092 or [2001:db8::1:9092]:9092",
+        ),
         ("a:b:c", "neither a name nor an IPv6 address"),
     ] {
         let error = parse(given, ClientSecurity::default())
@@ -63,7 +69,17 @@ fn a_listener_may_name_only_the_protection_that_the_client_has() {
         ("ssl://host:9093", true, false, true),
         ("SASL_PLAINTEXT://host:9093", false, true, true),
     ] {
-        let found = parse(given, ClientSecurity { has_tls, has_sasl: has_login });
-        assert_eq!(found.ok(), is_taken.then(|| vec!["host:9093".to_owned()]), "{given}");
+        let found = parse(
+            given,
+            ClientSecurity {
+                has_tls,
+                has_sasl: has_login,
+            },
+        );
+        assert_eq!(
+            found.ok(),
+            is_taken.then(|| vec!["host:9093".to_owned()]),
+            "{given}"
+        );
     }
 }

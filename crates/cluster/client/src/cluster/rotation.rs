@@ -23,8 +23,10 @@ pub(super) struct BrokerRotation {
 
 impl BrokerRotation {
     pub(super) fn record_stale_metadata(&mut self, now: Duration) {
-        let earlier =
-            self.failure_period.take().filter(|failures| now <= failures.end + FAILURE_GAP_MAX);
+        let earlier = self
+            .failure_period
+            .take()
+            .filter(|failures| now <= failures.end + FAILURE_GAP_MAX);
         self.failure_period = Some(earlier.map_or(now, |failures| failures.start)..now);
     }
 
@@ -34,7 +36,9 @@ impl BrokerRotation {
 
     /// Orders the broker `addresses` to request metadata from, with the preferred one first. Moves on to the next broker if failures that suggest stale metadata have continued for [`SWITCH_BROKER_AFTER`].
     pub(super) fn order_addresses(&mut self, mut addresses: Vec<String>) -> Vec<String> {
-        let current = addresses.iter().position(|address| Some(address) == self.preferred.as_ref());
+        let current = addresses
+            .iter()
+            .position(|address| Some(address) == self.preferred.as_ref());
         addresses.rotate_left(current.unwrap_or(0));
 
         let should_switch = self

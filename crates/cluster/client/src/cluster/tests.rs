@@ -11,20 +11,27 @@ async fn cluster(broker: &FakeBroker) -> Cluster {
         backoff_min: Duration::from_millis(1),
         ..ClientOptions::default()
     };
-    Cluster::connect(&broker.env, &broker.address, options).await.unwrap()
+    Cluster::connect(&broker.env, &broker.address, options)
+        .await
+        .unwrap()
 }
 
 #[tokio::test]
 async fn starts_from_whichever_server_answers() {
     let broker = FakeBroker::start().await;
     let bootstrap = format!("127.0.0.9:1, {} ,", broker.address);
-    let cluster =
-        Cluster::connect(&broker.env, &bootstrap, ClientOptions::default()).await.unwrap();
+    let cluster = Cluster::connect(&broker.env, &bootstrap, ClientOptions::default())
+        .await
+        .unwrap();
     let info = cluster.info();
     assert_eq!(info.cluster_id.as_deref(), Some("fake"));
     assert_eq!(info.controller, Some(0));
     assert_eq!(info.brokers[0].address(), broker.address);
-    assert_eq!(broker.count(ApiKey::ApiVersions), 1, "one connection is enough");
+    assert_eq!(
+        broker.count(ApiKey::ApiVersions),
+        1,
+        "one connection is enough"
+    );
 }
 
 #[tokio::test]
@@ -50,9 +57,20 @@ async fn an_unknown_topic_fails_at_once_and_is_not_created() {
     broker.state.lock().auto_create = true;
     let cluster = cluster(&broker).await;
     let error = cluster.topic("typo").await.unwrap_err();
-    assert!(matches!(&error, ClientError::UnknownTopic { topic } if topic == "typo"), "{error}");
+    assert!(
+        matches!(&error, ClientError::UnknownTopic { topic } if topic == "typo"),
+        "{error}"
+    );
     assert!(broker.state.lock().topics.is_empty());
-    assert_eq!(cluster.topic_or_create("typo").await.unwrap().partitions.len(), 1);
+    assert_eq!(
+        cluster
+            .topic_or_create("typo")
+            .await
+            .unwrap()
+            .partitions
+            .len(),
+        1
+    );
 }
 
 #[tokio::test]
@@ -63,9 +81,14 @@ async fn a_cluster_that_creates_no_topics_is_not_asked_for_long() {
         request_timeout: Duration::from_secs(60),
         ..ClientOptions::default()
     };
-    let cluster = Cluster::connect(&broker.env, &broker.address, options).await.unwrap();
+    let cluster = Cluster::connect(&broker.env, &broker.address, options)
+        .await
+        .unwrap();
     let created = cluster.topic_or_create("typo");
-    let error = env::clock::timeout(Duration::from_secs(20), created).await.unwrap().unwrap_err();
+    let error = env::clock::timeout(Duration::from_secs(20), created)
+        .await
+        .unwrap()
+        .unwrap_err();
     assert!(matches!(error, ClientError::UnknownTopic { .. }), "{error}");
 }
 
@@ -74,7 +97,10 @@ async fn a_partition_that_does_not_exist_is_named() {
     let broker = FakeBroker::start().await;
     broker.create_topic("t", 2);
     let error = cluster(&broker).await.leader("t", 2).await.unwrap_err();
-    assert_eq!(error.to_string(), "topic 't' has 2 partitions, there is no partition 2");
+    assert_eq!(
+        error.to_string(),
+        "topic 't' has 2 partitions, there is no partition 2"
+    );
 }
 
 #[tokio::test]
@@ -86,11 +112,21 @@ async fn a_coordinator_is_looked_up_once_and_again_when_it_moved() {
         InjectedFault::Reject(ErrorCode::CoordinatorNotAvailable),
     );
     for _ in 0..2 {
-        cluster.connect_to_coordinator(CoordinatorKind::Group, "g").await.unwrap();
+        cluster
+            .connect_to_coordinator(CoordinatorKind::Group, "g")
+            .await
+            .unwrap();
     }
-    assert_eq!(broker.count(ApiKey::FindCoordinator), 2, "refused, then found, then remembered");
+    assert_eq!(
+        broker.count(ApiKey::FindCoordinator),
+        2,
+        "refused, then found, then remembered"
+    );
     cluster.invalidate_coordinator(CoordinatorKind::Group, "g");
-    cluster.connect_to_coordinator(CoordinatorKind::Group, "g").await.unwrap();
+    cluster
+        .connect_to_coordinator(CoordinatorKind::Group, "g")
+        .await
+        .unwrap();
     assert_eq!(broker.count(ApiKey::FindCoordinator), 3);
 }
 
@@ -102,9 +138,15 @@ async fn trying_again_ends_with_the_deadline() {
         let fault = InjectedFault::Reject(ErrorCode::CoordinatorNotAvailable);
         broker.fail_next(ApiKey::FindCoordinator, fault);
     }
-    let error = cluster.connect_to_coordinator(CoordinatorKind::Group, "g").await.unwrap_err();
+    let error = cluster
+        .connect_to_coordinator(CoordinatorKind::Group, "g")
+        .await
+        .unwrap_err();
     assert_eq!(error.code(), Some(ErrorCode::CoordinatorNotAvailable));
-    assert!(broker.count(ApiKey::FindCoordinator) > 3, "tried a few times");
+    assert!(
+        broker.count(ApiKey::FindCoordinator) > 3,
+        "tried a few times"
+    );
 }
 
 #[tokio::test]
@@ -135,7 +177,9 @@ fn only_metadata_that_stays_stale_makes_the_client_ask_another_node() {
     let mut rotation = BrokerRotation::default();
     let firsts = [0, 2, 60, 65, 70, 71, 76, 81].map(|seconds| {
         rotation.record_stale_metadata(Duration::from_secs(seconds));
-        rotation.order_addresses(vec!["a".to_owned(), "b".to_owned()]).remove(0)
+        rotation
+            .order_addresses(vec!["a".to_owned(), "b".to_owned()])
+            .remove(0)
     });
     assert_eq!(firsts, ["a", "a", "a", "a", "b", "b", "b", "a"]);
 }

@@ -25,10 +25,14 @@ const READ_MIN: usize = 8 * 1024;
 
 /// Resolves `address`, connects to the first of its IP addresses that accepts, and does the TLS handshake if `net` has TLS.
 pub(crate) async fn connect(net: &Net, address: &str) -> Result<Stream, ClientError> {
-    let resolve_error =
-        |reason: String| ClientError::Resolve { address: address.to_owned(), reason };
-    let socket_addresses =
-        net.resolve(address).await.map_err(|error| resolve_error(error.to_string()))?;
+    let resolve_error = |reason: String| ClientError::Resolve {
+        address: address.to_owned(),
+        reason,
+    };
+    let socket_addresses = net
+        .resolve(address)
+        .await
+        .map_err(|error| resolve_error(error.to_string()))?;
     let mut last_error = resolve_error("the name has no address".to_owned());
     for socket_address in socket_addresses {
         match net.connect(socket_address).await {
@@ -99,8 +103,11 @@ pub(super) async fn write_requests(
 async fn write_all(socket: &mut WriteHalf<Stream>, pieces: Vec<Bytes>) -> io::Result<()> {
     let mut pieces = std::collections::VecDeque::from(pieces);
     while !pieces.is_empty() {
-        let slices: Vec<_> =
-            pieces.iter().take(SLICES_PER_WRITE).map(|piece| IoSlice::new(piece)).collect();
+        let slices: Vec<_> = pieces
+            .iter()
+            .take(SLICES_PER_WRITE)
+            .map(|piece| IoSlice::new(piece))
+            .collect();
         let mut written = socket.write_vectored(&slices).await?;
         if written == 0 {
             return Err(io::ErrorKind::WriteZero.into());

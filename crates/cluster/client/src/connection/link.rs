@@ -101,10 +101,15 @@ impl Link {
     ) -> Result<Bytes, ClientError> {
         let (correlation_id, frame) = self.encode(request, version)?;
         let (response_sender, response_receiver) = oneshot::channel();
-        let waiter = Some(Waiter { correlation_id, response_sender });
+        let waiter = Some(Waiter {
+            correlation_id,
+            response_sender,
+        });
         let exchange = async {
             self.enqueue(OutgoingRequest { frame, waiter }).await?;
-            response_receiver.await.map_err(|_| self.connection_lost_error())
+            response_receiver
+                .await
+                .map_err(|_| self.connection_lost_error())
         };
         if let Some(result) = env::clock::timeout(timeout, exchange).await {
             return result;
@@ -112,11 +117,16 @@ impl Link {
 
         let api = R::KEY.name();
         // A broker responds in order, so no later request on this connection could succeed.
-        let _ = self
-            .close_reason
-            .set(format!("{api} was not answered within {} ms", timeout.as_millis()));
+        let _ = self.close_reason.set(format!(
+            "{api} was not answered within {} ms",
+            timeout.as_millis()
+        ));
         self.close();
-        Err(ClientError::Timeout { address: self.address.to_string(), api, after: timeout })
+        Err(ClientError::Timeout {
+            address: self.address.to_string(),
+            api,
+            after: timeout,
+        })
     }
 
     /// Decodes the response to a request of type `R`. An error names the broker's address and the API.
@@ -136,12 +146,22 @@ impl Link {
     }
 
     pub(super) async fn enqueue(&self, outgoing: OutgoingRequest) -> Result<(), ClientError> {
-        self.queue.send(outgoing).await.map_err(|_| self.connection_lost_error())
+        self.queue
+            .send(outgoing)
+            .await
+            .map_err(|_| self.connection_lost_error())
     }
 
     fn connection_lost_error(&self) -> ClientError {
-        let reason = self.close_reason.get().cloned().unwrap_or_else(|| "it was closed".to_owned());
-        ClientError::ConnectionLost { address: self.address.to_string(), reason }
+        let reason = self
+            .close_reason
+            .get()
+            .cloned()
+            .unwrap_or_else(|| "it was closed".to_owned());
+        ClientError::ConnectionLost {
+            address: self.address.to_string(),
+            reason,
+        }
     }
 }
 

@@ -29,18 +29,32 @@ impl Login {
             versions.highest_common(key, &(SASL_API_VERSION..=SASL_API_VERSION))
         {
             let address = link.address.to_string();
-            return Err(ClientError::UnsupportedApi { address, api: key.name(), broker_versions });
+            return Err(ClientError::UnsupportedApi {
+                address,
+                api: key.name(),
+                broker_versions,
+            });
         }
 
-        let request = SaslHandshakeRequest { mechanism: self.mechanism.name().into() };
-        let frame = link.round_trip(&request, SASL_API_VERSION, link.request_timeout).await?;
+        let request = SaslHandshakeRequest {
+            mechanism: self.mechanism.name().into(),
+        };
+        let frame = link
+            .round_trip(&request, SASL_API_VERSION, link.request_timeout)
+            .await?;
         let response = link.decode::<SaslHandshakeRequest>(frame, SASL_API_VERSION)?;
         if let Err(code) = ErrorCode::from_wire(response.error_code).ok() {
-            let mechanisms: Vec<&str> =
-                response.mechanisms.iter().map(|name| name.as_str()).collect();
+            let mechanisms: Vec<&str> = response
+                .mechanisms
+                .iter()
+                .map(|name| name.as_str())
+                .collect();
             return Err(self.authentication_error(
                 code,
-                Some(&format!("The listener has the mechanisms [{}].", mechanisms.join(", "))),
+                Some(&format!(
+                    "The listener has the mechanisms [{}].",
+                    mechanisms.join(", ")
+                )),
             ));
         }
         let user = &self.user;
@@ -70,7 +84,11 @@ impl Login {
         );
         let server_first = self.send_sasl_message(link, client_first.message()).await?;
         let proof = client_first
-            .client_final(hash, password.as_bytes(), &String::from_utf8_lossy(&server_first))
+            .client_final(
+                hash,
+                password.as_bytes(),
+                &String::from_utf8_lossy(&server_first),
+            )
             .ok_or_else(bad_server_proof)?;
         let server_final = self.send_sasl_message(link, proof.message).await?;
         // SCRAM is mutual: the server's final message must have the signature that the client expects.
@@ -87,7 +105,10 @@ impl Login {
             Some(source) => source.token().await?,
             None => self.password.clone(),
         };
-        let extensions = self.extensions.iter().map(|(name, value)| format!("{name}={value}\x01"));
+        let extensions = self
+            .extensions
+            .iter()
+            .map(|(name, value)| format!("{name}={value}\x01"));
         let message = format!(
             "n,,\x01auth=Bearer {}\x01{}\x01",
             token.expose_text(),
@@ -99,15 +120,21 @@ impl Login {
         if rejection.is_empty() {
             return Ok(());
         }
-        let reason =
-            format!("The broker refuses the token: {:.200}", String::from_utf8_lossy(&rejection));
+        let reason = format!(
+            "The broker refuses the token: {:.200}",
+            String::from_utf8_lossy(&rejection)
+        );
         Err(self.authentication_error(ErrorCode::SaslAuthenticationFailed, Some(&reason)))
     }
 
     /// Sends one SASL message in a SaslAuthenticate request, and returns the broker's SASL message.
     async fn send_sasl_message(&self, link: &Link, message: String) -> Result<Bytes, ClientError> {
-        let request = SaslAuthenticateRequest { auth_bytes: message.into() };
-        let frame = link.round_trip(&request, SASL_API_VERSION, link.request_timeout).await?;
+        let request = SaslAuthenticateRequest {
+            auth_bytes: message.into(),
+        };
+        let frame = link
+            .round_trip(&request, SASL_API_VERSION, link.request_timeout)
+            .await?;
         let response = link.decode::<SaslAuthenticateRequest>(frame, SASL_API_VERSION)?;
         ErrorCode::from_wire(response.error_code)
             .ok()
@@ -116,6 +143,11 @@ impl Login {
     }
 
     fn authentication_error(&self, code: ErrorCode, message: Option<&str>) -> ClientError {
-        ClientError::broker("SaslAuthenticate", format!("user '{}'", self.user), code, message)
+        ClientError::broker(
+            "SaslAuthenticate",
+            format!("user '{}'", self.user),
+            code,
+            message,
+        )
     }
 }

@@ -105,7 +105,12 @@ pub(super) async fn negotiate(link: &Link, timeout: Duration) -> Result<Versions
                     .unwrap_or(0);
             }
             code => {
-                return Err(ClientError::broker("ApiVersions", &*link.address, code, None));
+                return Err(ClientError::broker(
+                    "ApiVersions",
+                    &*link.address,
+                    code,
+                    None,
+                ));
             }
         }
     }

@@ -42,16 +42,25 @@ pub(super) fn decode_batches(
             continue;
         }
         if options.check_crcs {
-            batch.check_crc().map_err(|error| damage_error(error.to_string()))?;
+            batch
+                .check_crc()
+                .map_err(|error| damage_error(error.to_string()))?;
         }
 
         let len_before = records.len();
         if filter.is_visible(&batch) {
-            let result =
-                decode_batch(options, topic_partition, state.position, bytes, &batch, records);
+            let result = decode_batch(
+                options,
+                topic_partition,
+                state.position,
+                bytes,
+                &batch,
+                records,
+            );
             // Drop the records that a damaged batch has added.
-            decoded_bytes +=
-                result.inspect_err(|_| records.truncate(len_before)).map_err(damage_error)?;
+            decoded_bytes += result
+                .inspect_err(|_| records.truncate(len_before))
+                .map_err(damage_error)?;
         }
 
         state.position = batch.header.next_offset();
@@ -83,7 +92,10 @@ fn decode_batch(
 
     for record in batch.records(&record_bytes) {
         let record = record.map_err(|error| error.to_string())?;
-        let offset = batch.header.base_offset.plus(i64::from(record.offset_delta));
+        let offset = batch
+            .header
+            .base_offset
+            .plus(i64::from(record.offset_delta));
         if offset < position {
             continue;
         }
@@ -127,14 +139,18 @@ impl<'a> AbortFilter<'a> {
             Isolation::ReadUncommitted => Vec::new(),
         };
         upcoming.sort_by_key(|transaction| std::cmp::Reverse(transaction.first_offset));
-        AbortFilter { upcoming, aborted_producers: HashSet::new() }
+        AbortFilter {
+            upcoming,
+            aborted_producers: HashSet::new(),
+        }
     }
 
     /// Whether a consumer sees the batch: false for control batches and batches of aborted transactions. Call it for every batch, in order, because it tracks where those transactions begin and end.
     pub fn is_visible(&mut self, batch: &Batch<'_>) -> bool {
         let last_offset = batch.header.last_offset().0;
-        while let Some(transaction) =
-            self.upcoming.pop_if(|transaction| transaction.first_offset <= last_offset)
+        while let Some(transaction) = self
+            .upcoming
+            .pop_if(|transaction| transaction.first_offset <= last_offset)
         {
             self.aborted_producers.insert(transaction.producer_id);
         }
@@ -142,7 +158,9 @@ impl<'a> AbortFilter<'a> {
         let producer = batch.header.producer_id.map_or(-1, |id| id.0);
         if batch.header.attributes.is_control() {
             let marker = batch.records(batch.record_section()).next();
-            let kind = marker.and_then(Result::ok).map(|record| ControlKind::parse_key(record.key));
+            let kind = marker
+                .and_then(Result::ok)
+                .map(|record| ControlKind::parse_key(record.key));
             if matches!(kind, Some(Ok(ControlKind::Abort))) {
                 self.aborted_producers.remove(&producer);
             }

@@ -18,7 +18,9 @@ async fn cluster(broker: &FakeBroker) -> Cluster {
         backoff_max: Duration::from_millis(10),
         ..ClientOptions::default()
     };
-    Cluster::connect(&broker.env, &broker.address, options).await.unwrap()
+    Cluster::connect(&broker.env, &broker.address, options)
+        .await
+        .unwrap()
 }
 
 /// `count` records `v<n>` at time `n`, five a batch, compressed with `codec`.
@@ -27,7 +29,12 @@ fn fill(broker: &FakeBroker, partition: usize, count: i64, codec: Codec) {
         let mut batch = BatchBuilder::new(codec);
         for i in first..(first + 5).min(count) {
             let value = format!("v{i}");
-            batch.push(Timestamp(i), Some(b"k"), Some(value.as_bytes()), &[("h", Some(b"1"))]);
+            batch.push(
+                Timestamp(i),
+                Some(b"k"),
+                Some(value.as_bytes()),
+                &[("h", Some(b"1"))],
+            );
         }
         broker.append("t", partition, &batch.build().unwrap());
     }
@@ -54,12 +61,18 @@ async fn read_all(consumer: &mut Consumer, count: usize) -> Vec<ConsumedRecord> 
 
 #[tokio::test]
 async fn every_codec_is_read_from_the_start() {
-    for (cap, codec) in [i16::MAX, 12, 9].iter().flat_map(|cap| Codec::ALL.map(|c| (*cap, c))) {
+    for (cap, codec) in [i16::MAX, 12, 9]
+        .iter()
+        .flat_map(|cap| Codec::ALL.map(|c| (*cap, c)))
+    {
         let broker = FakeBroker::start_with_versions_to(cap).await;
         broker.create_topic("t", 1);
         fill(&broker, 0, 12, codec);
         let mut consumer = Consumer::new(&cluster(&broker).await, ConsumerOptions::default());
-        consumer.assign_topic("t", OffsetSpec::Earliest).await.unwrap();
+        consumer
+            .assign_topic("t", OffsetSpec::Earliest)
+            .await
+            .unwrap();
 
         let records = read_all(&mut consumer, 12).await;
         let expected: Vec<_> = (0..12).map(|i| format!("0:{i}=v{i}")).collect();
@@ -83,9 +96,16 @@ async fn reading_begins_where_it_is_told() {
         (OffsetSpec::Earliest, "0:0=v0", 20),
     ] {
         let mut consumer = Consumer::new(&cluster, ConsumerOptions::default());
-        consumer.assign([(TopicPartition::new("t", 0), from)]).await.unwrap();
+        consumer
+            .assign([(TopicPartition::new("t", 0), from)])
+            .await
+            .unwrap();
         let records = read_all(&mut consumer, count).await;
-        assert_eq!((texts(&records)[0].as_str(), records.len()), (first, count), "{from:?}");
+        assert_eq!(
+            (texts(&records)[0].as_str(), records.len()),
+            (first, count),
+            "{from:?}"
+        );
     }
 
     for from in [OffsetSpec::Latest, OffsetSpec::At(Timestamp(99))] {
@@ -111,8 +131,13 @@ async fn a_partition_may_be_asked_about_twice() {
     ];
 
     let cluster = cluster(&broker).await;
-    let found = offsets::list_offsets(&cluster, Isolation::default(), &wanted).await.unwrap();
-    let found: Vec<_> = found.iter().map(|listed| listed.offset.map(|offset| offset.0)).collect();
+    let found = offsets::list_offsets(&cluster, Isolation::default(), &wanted)
+        .await
+        .unwrap();
+    let found: Vec<_> = found
+        .iter()
+        .map(|listed| listed.offset.map(|offset| offset.0))
+        .collect();
     assert_eq!(found, [Some(20), Some(0), Some(0), None, Some(4)]);
 }
 
@@ -123,9 +148,15 @@ async fn what_cannot_be_asked_now_has_its_error_and_is_not_asked_again() {
     let cluster = cluster(&broker).await;
     let wanted = [0, 1].map(|id| (TopicPartition::new("t", id), OffsetSpec::Latest));
     let ask = || offsets::try_list_offsets(&cluster, Isolation::default(), &wanted);
-    broker.fail_next(ApiKey::ListOffsets, InjectedFault::Reject(ErrorCode::KafkaStorageError));
+    broker.fail_next(
+        ApiKey::ListOffsets,
+        InjectedFault::Reject(ErrorCode::KafkaStorageError),
+    );
     for answer in ask().await {
-        assert_eq!(answer.unwrap_err().code(), Some(ErrorCode::KafkaStorageError));
+        assert_eq!(
+            answer.unwrap_err().code(),
+            Some(ErrorCode::KafkaStorageError)
+        );
     }
 
     assert_eq!(broker.count(ApiKey::ListOffsets), 1);
@@ -139,9 +170,15 @@ async fn batches_cut_off_by_a_limit_come_whole_later() {
     fill(&broker, 0, 40, Codec::None);
     fill(&broker, 1, 40, Codec::None);
 
-    let options = ConsumerOptions { partition_max_bytes: 350, ..Default::default() };
+    let options = ConsumerOptions {
+        partition_max_bytes: 350,
+        ..Default::default()
+    };
     let mut consumer = Consumer::new(&cluster(&broker).await, options);
-    consumer.assign_topic("t", OffsetSpec::Earliest).await.unwrap();
+    consumer
+        .assign_topic("t", OffsetSpec::Earliest)
+        .await
+        .unwrap();
     let mut records = texts(&read_all(&mut consumer, 80).await);
     records.sort_by_key(|text| (text.as_bytes()[0], text.len()));
     let expected = (0..2).flat_map(|p| (0..40).map(move |i| format!("{p}:{i}=v{i}")));
@@ -158,9 +195,15 @@ async fn faults_that_pass_lose_and_repeat_nothing() {
     }
 
     broker.fail_next(ApiKey::Fetch, InjectedFault::LoseResponse);
-    let options = ConsumerOptions { partition_max_bytes: 200, ..Default::default() };
+    let options = ConsumerOptions {
+        partition_max_bytes: 200,
+        ..Default::default()
+    };
     let mut consumer = Consumer::new(&cluster(&broker).await, options);
-    consumer.assign_topic("t", OffsetSpec::Earliest).await.unwrap();
+    consumer
+        .assign_topic("t", OffsetSpec::Earliest)
+        .await
+        .unwrap();
     let records = read_all(&mut consumer, 10).await;
     assert_eq!(records.len(), 10);
     assert!(broker.count(ApiKey::Fetch) >= 4);
@@ -171,8 +214,14 @@ async fn a_refusal_for_good_is_returned() {
     let broker = FakeBroker::start().await;
     broker.create_topic("t", 1);
     let mut consumer = Consumer::new(&cluster(&broker).await, ConsumerOptions::default());
-    consumer.assign_topic("t", OffsetSpec::Earliest).await.unwrap();
-    broker.fail_next(ApiKey::Fetch, InjectedFault::Reject(ErrorCode::TopicAuthorizationFailed));
+    consumer
+        .assign_topic("t", OffsetSpec::Earliest)
+        .await
+        .unwrap();
+    broker.fail_next(
+        ApiKey::Fetch,
+        InjectedFault::Reject(ErrorCode::TopicAuthorizationFailed),
+    );
     let error = consumer.poll(SOON).await.unwrap_err();
     assert_eq!(error.code(), Some(ErrorCode::TopicAuthorizationFailed));
     assert!(error.to_string().contains("t-0"), "{error}");
@@ -187,7 +236,13 @@ async fn a_position_that_is_gone_follows_the_setting() {
 
     let cluster = cluster(&broker).await;
     for (reset, count) in [(OffsetReset::Earliest, 5), (OffsetReset::Latest, 0)] {
-        let mut consumer = Consumer::new(&cluster, ConsumerOptions { reset, ..Default::default() });
+        let mut consumer = Consumer::new(
+            &cluster,
+            ConsumerOptions {
+                reset,
+                ..Default::default()
+            },
+        );
         consumer
             .assign([(TopicPartition::new("t", 0), OffsetSpec::Exact(Offset(2)))])
             .await
@@ -197,9 +252,15 @@ async fn a_position_that_is_gone_follows_the_setting() {
         assert_eq!(records.len(), count, "{reset:?}");
     }
 
-    let options = ConsumerOptions { reset: OffsetReset::Fail, ..Default::default() };
+    let options = ConsumerOptions {
+        reset: OffsetReset::Fail,
+        ..Default::default()
+    };
     let mut consumer = Consumer::new(&cluster, options);
-    consumer.assign([(TopicPartition::new("t", 0), OffsetSpec::Exact(Offset(99)))]).await.unwrap();
+    consumer
+        .assign([(TopicPartition::new("t", 0), OffsetSpec::Exact(Offset(99)))])
+        .await
+        .unwrap();
     let error = consumer.poll(SOON).await.unwrap_err();
     assert_eq!(error.code(), Some(ErrorCode::OffsetOutOfRange));
 }
@@ -218,11 +279,21 @@ async fn damage_is_reported_after_what_is_sound() {
 
     assert!(len > 0);
     let mut consumer = Consumer::new(&cluster(&broker).await, ConsumerOptions::default());
-    consumer.assign_topic("t", OffsetSpec::Earliest).await.unwrap();
-    assert_eq!(consumer.poll(SOON).await.unwrap().len(), 5, "the first batch is sound");
+    consumer
+        .assign_topic("t", OffsetSpec::Earliest)
+        .await
+        .unwrap();
+    assert_eq!(
+        consumer.poll(SOON).await.unwrap().len(),
+        5,
+        "the first batch is sound"
+    );
 
     let error = consumer.poll(SOON).await.unwrap_err();
-    assert!(matches!(error, ClientError::DamagedRecords { offset: 5, .. }), "{error}");
+    assert!(
+        matches!(error, ClientError::DamagedRecords { offset: 5, .. }),
+        "{error}"
+    );
 }
 
 #[tokio::test]
@@ -238,7 +309,10 @@ async fn aborted_transactions_are_left_out_if_asked() {
     };
 
     let end = |id: i64, committed: bool| {
-        let marker = EndTxnMarker { committed, coordinator_epoch: 0 };
+        let marker = EndTxnMarker {
+            committed,
+            coordinator_epoch: 0,
+        };
         BatchBuilder::end_txn(marker, ProducerId(id), ProducerEpoch(0), Timestamp(0)).unwrap()
     };
     for bytes in [
@@ -253,15 +327,30 @@ async fn aborted_transactions_are_left_out_if_asked() {
     }
 
     broker.state.lock().topics.get_mut("t").unwrap().partitions[0].aborted =
-        vec![AbortedTransaction { producer_id: 1, first_offset: 0 }];
+        vec![AbortedTransaction {
+            producer_id: 1,
+            first_offset: 0,
+        }];
     let cluster = cluster(&broker).await;
     for (isolation, expected) in [
-        (Isolation::ReadUncommitted, vec!["0:0=aborted", "0:1=committed", "0:3=later committed"]),
-        (Isolation::ReadCommitted, vec!["0:1=committed", "0:3=later committed"]),
+        (
+            Isolation::ReadUncommitted,
+            vec!["0:0=aborted", "0:1=committed", "0:3=later committed"],
+        ),
+        (
+            Isolation::ReadCommitted,
+            vec!["0:1=committed", "0:3=later committed"],
+        ),
     ] {
-        let options = ConsumerOptions { isolation, ..Default::default() };
+        let options = ConsumerOptions {
+            isolation,
+            ..Default::default()
+        };
         let mut consumer = Consumer::new(&cluster, options);
-        consumer.assign_topic("t", OffsetSpec::Earliest).await.unwrap();
+        consumer
+            .assign_topic("t", OffsetSpec::Earliest)
+            .await
+            .unwrap();
         let records = read_all(&mut consumer, expected.len()).await;
         assert_eq!(texts(&records), expected, "{isolation:?}");
         assert!(consumer.is_at_end(), "markers at the end are passed over");
@@ -276,7 +365,10 @@ async fn a_paused_partition_is_left_out() {
     fill(&broker, 1, 5, Codec::None);
 
     let mut consumer = Consumer::new(&cluster(&broker).await, ConsumerOptions::default());
-    consumer.assign_topic("t", OffsetSpec::Earliest).await.unwrap();
+    consumer
+        .assign_topic("t", OffsetSpec::Earliest)
+        .await
+        .unwrap();
     let place = TopicPartition::new("t", 0);
     assert!(consumer.pause(&place, true));
 

@@ -23,20 +23,29 @@ pub fn range_assignment(
     subscribers: &[Subscriber],
     partition_counts: &BTreeMap<Arc<str>, usize>,
 ) -> BTreeMap<String, Vec<TopicPartition>> {
-    let mut assignment: BTreeMap<String, Vec<TopicPartition>> =
-        subscribers.iter().map(|member| (member.member_id.clone(), Vec::new())).collect();
+    let mut assignment: BTreeMap<String, Vec<TopicPartition>> = subscribers
+        .iter()
+        .map(|member| (member.member_id.clone(), Vec::new()))
+        .collect();
     let mut ordered: Vec<_> = subscribers.iter().collect();
 
     // Static members come first, sorted by instance id, then the others by member id.
     ordered.sort_by_key(|member| {
-        (member.instance_id.is_none(), member.instance_id.as_deref(), member.member_id.as_str())
+        (
+            member.instance_id.is_none(),
+            member.instance_id.as_deref(),
+            member.member_id.as_str(),
+        )
     });
     for (topic, &count) in partition_counts {
-        let consumers: Vec<_> =
-            ordered.iter().filter(|member| member.topics.contains(topic)).collect();
-        let (Some(per_consumer), Some(remainder)) =
-            (count.checked_div(consumers.len()), count.checked_rem(consumers.len()))
-        else {
+        let consumers: Vec<_> = ordered
+            .iter()
+            .filter(|member| member.topics.contains(topic))
+            .collect();
+        let (Some(per_consumer), Some(remainder)) = (
+            count.checked_div(consumers.len()),
+            count.checked_rem(consumers.len()),
+        ) else {
             // Nobody subscribes to this topic.
             continue;
         };
@@ -68,7 +77,10 @@ mod tests {
     }
 
     fn check(members: &[Subscriber], counts: &[(&str, usize)], expected: &str) {
-        let counts = counts.iter().map(|(topic, count)| (Arc::from(*topic), *count)).collect();
+        let counts = counts
+            .iter()
+            .map(|(topic, count)| (Arc::from(*topic), *count))
+            .collect();
         let text: Vec<_> = range_assignment(members, &counts)
             .into_iter()
             .map(|(id, places)| {
@@ -83,7 +95,11 @@ mod tests {
     fn runs_in_the_order_of_ids() {
         let b = member("b", None, &["t"]);
         let a = member("a", None, &["t"]);
-        check(&[b.clone(), a.clone()], &[("t", 5)], "a: t-0 t-1 t-2 | b: t-3 t-4");
+        check(
+            &[b.clone(), a.clone()],
+            &[("t", 5)],
+            "a: t-0 t-1 t-2 | b: t-3 t-4",
+        );
         check(&[b.clone(), a.clone()], &[("t", 1)], "a: t-0 | b: ");
         check(&[b, a], &[], "a:  | b: ");
         check(&[], &[("t", 3)], "");
@@ -91,9 +107,16 @@ mod tests {
 
     #[test]
     fn each_topic_by_itself_and_only_to_its_readers() {
-        let members =
-            [member("a", None, &["t", "u"]), member("b", None, &["u"]), member("c", None, &["u"])];
-        check(&members, &[("t", 2), ("u", 4)], "a: t-0 t-1 u-0 u-1 | b: u-2 | c: u-3");
+        let members = [
+            member("a", None, &["t", "u"]),
+            member("b", None, &["u"]),
+            member("c", None, &["u"]),
+        ];
+        check(
+            &members,
+            &[("t", 2), ("u", 4)],
+            "a: t-0 t-1 u-0 u-1 | b: u-2 | c: u-3",
+        );
     }
 
     #[test]

@@ -98,7 +98,13 @@ impl Membership {
             generation: -1,
         };
         let loss = Arc::default();
-        Membership { options: options.clone(), session, joined: false, loss, heartbeat: None }
+        Membership {
+            options: options.clone(),
+            session,
+            joined: false,
+            loss,
+            heartbeat: None,
+        }
     }
 
     pub(super) fn is_member(&self) -> bool {
@@ -176,9 +182,14 @@ impl Membership {
             topics: topics.iter().map(|topic| Str::from(&**topic)).collect(),
             ..ConsumerProtocolSubscription::default()
         };
-        let metadata = subscription.to_payload(PAYLOAD_VERSION).map_err(|error| {
-            ClientError::Encode { address: "the coordinator".to_owned(), api: "JoinGroup", error }
-        })?;
+        let metadata =
+            subscription
+                .to_payload(PAYLOAD_VERSION)
+                .map_err(|error| ClientError::Encode {
+                    address: "the coordinator".to_owned(),
+                    api: "JoinGroup",
+                    error,
+                })?;
         let request = JoinGroupRequest {
             group_id: self.session.group.as_str().into(),
             session_timeout_ms: millis(self.options.session_timeout),
@@ -200,10 +211,15 @@ impl Membership {
             self.session.member_id = response.member_id.deep_copy();
         }
 
-        self.session.check_error_code::<JoinGroupRequest>(response.error_code)?;
+        self.session
+            .check_error_code::<JoinGroupRequest>(response.error_code)?;
         self.session.generation = response.generation_id;
         let is_leader = response.leader == response.member_id && !response.skip_assignment;
-        let assignments = if is_leader { self.assign(&response).await? } else { Vec::new() };
+        let assignments = if is_leader {
+            self.assign(&response).await?
+        } else {
+            Vec::new()
+        };
         self.sync(assignments).await
     }
 
@@ -220,7 +236,11 @@ impl Membership {
             subscribers.push(Subscriber {
                 member_id: member.member_id.to_string(),
                 instance_id: member.group_instance_id.as_ref().map(ToString::to_string),
-                topics: subscription.topics.iter().map(|topic| Arc::from(&**topic)).collect(),
+                topics: subscription
+                    .topics
+                    .iter()
+                    .map(|topic| Arc::from(&**topic))
+                    .collect(),
             });
         }
 
@@ -260,10 +280,16 @@ impl Membership {
             };
             let assignment = assignment.to_payload(PAYLOAD_VERSION).map_err(|error| {
                 let address = "the coordinator".to_owned();
-                ClientError::Encode { address, api: "SyncGroup", error }
+                ClientError::Encode {
+                    address,
+                    api: "SyncGroup",
+                    error,
+                }
             })?;
-            assignments
-                .push(SyncGroupRequestAssignment { member_id: member_id.into(), assignment });
+            assignments.push(SyncGroupRequestAssignment {
+                member_id: member_id.into(),
+                assignment,
+            });
         }
         Ok(assignments)
     }
@@ -285,7 +311,8 @@ impl Membership {
 
         let timeout = self.options.rebalance_timeout + JOIN_TIMEOUT_MARGIN;
         let response = self.session.send_to_coordinator(&request, timeout).await?;
-        self.session.check_error_code::<SyncGroupRequest>(response.error_code)?;
+        self.session
+            .check_error_code::<SyncGroupRequest>(response.error_code)?;
         if response.assignment.is_empty() {
             return Ok(Vec::new());
         }
@@ -302,8 +329,12 @@ impl Membership {
         let mut topic_partitions = Vec::new();
         for assigned in &assignment.assigned_partitions {
             let topic: Arc<str> = Arc::from(&*assigned.topic);
-            topic_partitions
-                .extend(assigned.partitions.iter().map(|p| TopicPartition::new(topic.clone(), *p)));
+            topic_partitions.extend(
+                assigned
+                    .partitions
+                    .iter()
+                    .map(|p| TopicPartition::new(topic.clone(), *p)),
+            );
         }
         Ok(topic_partitions)
     }
@@ -379,7 +410,8 @@ impl Membership {
         }
 
         let response = coordinator.send(&request).await?;
-        self.session.check_error_code::<LeaveGroupRequest>(response.error_code)
+        self.session
+            .check_error_code::<LeaveGroupRequest>(response.error_code)
     }
 
     /// Starts the task that sends heartbeats. It stores in `loss` why the member has to rejoin, and ends once the member is out of the group.
@@ -390,7 +422,9 @@ impl Membership {
         let task = env::spawn(async move {
             loop {
                 env::clock::sleep(interval).await;
-                let Err(error) = session.heartbeat().await else { continue };
+                let Err(error) = session.heartbeat().await else {
+                    continue;
+                };
                 let Some(reason) = MembershipLoss::from_error(&error) else {
                     // The coordinator moved or is unreachable. The session outlasts a missed
                     // heartbeat.
@@ -429,11 +463,14 @@ impl MemberSession {
         request: &R,
         timeout: Duration,
     ) -> Result<R::Response, ClientError> {
-        let coordinator =
-            self.cluster.connect_to_coordinator(CoordinatorKind::Group, &self.group).await?;
+        let coordinator = self
+            .cluster
+            .connect_to_coordinator(CoordinatorKind::Group, &self.group)
+            .await?;
         let result = coordinator.send_with_timeout(request, timeout).await;
         if result.is_err() {
-            self.cluster.invalidate_coordinator(CoordinatorKind::Group, &self.group);
+            self.cluster
+                .invalidate_coordinator(CoordinatorKind::Group, &self.group);
         }
         result
     }
@@ -442,11 +479,16 @@ impl MemberSession {
     /// moved.
     fn check_error_code<R: Request>(&self, code: i16) -> Result<(), ClientError> {
         let code = ErrorCode::from_wire(code);
-        if matches!(code, ErrorCode::NotCoordinator | ErrorCode::CoordinatorNotAvailable) {
-            self.cluster.invalidate_coordinator(CoordinatorKind::Group, &self.group);
+        if matches!(
+            code,
+            ErrorCode::NotCoordinator | ErrorCode::CoordinatorNotAvailable
+        ) {
+            self.cluster
+                .invalidate_coordinator(CoordinatorKind::Group, &self.group);
         }
         let subject = || format!("group {}", self.group);
-        code.ok().map_err(|code| ClientError::broker(R::KEY.name(), subject(), code, None))
+        code.ok()
+            .map_err(|code| ClientError::broker(R::KEY.name(), subject(), code, None))
     }
 
     async fn heartbeat(&self) -> Result<(), ClientError> {
@@ -456,8 +498,9 @@ impl MemberSession {
             member_id: self.member_id.clone(),
             group_instance_id: self.instance_id.clone(),
         };
-        let response =
-            self.send_to_coordinator(&request, self.cluster.options().request_timeout).await?;
+        let response = self
+            .send_to_coordinator(&request, self.cluster.options().request_timeout)
+            .await?;
         self.check_error_code::<HeartbeatRequest>(response.error_code)
     }
 }

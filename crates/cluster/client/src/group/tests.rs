@@ -25,10 +25,17 @@ async fn started() -> (FakeBroker, GroupConsumer) {
 }
 
 async fn member(broker: &FakeBroker) -> GroupConsumer {
-    let client =
-        ClientOptions { backoff_min: Duration::from_millis(1), ..ClientOptions::default() };
-    let cluster = Cluster::connect(&broker.env, &broker.address, client).await.unwrap();
-    let options = GroupOptions { heartbeat_interval: SOON / 4, ..GroupOptions::new("g") };
+    let client = ClientOptions {
+        backoff_min: Duration::from_millis(1),
+        ..ClientOptions::default()
+    };
+    let cluster = Cluster::connect(&broker.env, &broker.address, client)
+        .await
+        .unwrap();
+    let options = GroupOptions {
+        heartbeat_interval: SOON / 4,
+        ..GroupOptions::new("g")
+    };
     GroupConsumer::new(&cluster, &["t"], options)
 }
 
@@ -41,27 +48,50 @@ async fn joins_reads_commits_and_leaves() {
     let (broker, mut member) = started().await;
     assert_eq!(member.poll(SOON).await.unwrap().len(), 6);
     assert!(member.is_at_end());
-    assert_eq!(broker.count(ApiKey::JoinGroup), 2, "the first answer gives the member id");
-    assert_eq!(committed(&broker), [0, 0], "what was not returned yet is not committed");
+    assert_eq!(
+        broker.count(ApiKey::JoinGroup),
+        2,
+        "the first answer gives the member id"
+    );
+    assert_eq!(
+        committed(&broker),
+        [0, 0],
+        "what was not returned yet is not committed"
+    );
     member.poll(SOON).await.unwrap();
-    assert_eq!(committed(&broker), [3, 3], "the second poll commits the first");
+    assert_eq!(
+        committed(&broker),
+        [3, 3],
+        "the second poll commits the first"
+    );
     member.close().await.unwrap();
     assert_eq!(broker.count(ApiKey::LeaveGroup), 1);
 
     let mut next = self::member(&broker).await;
-    assert_eq!(next.poll(SOON).await.unwrap(), [], "the next member goes on after it");
+    assert_eq!(
+        next.poll(SOON).await.unwrap(),
+        [],
+        "the next member goes on after it"
+    );
 }
 
 #[tokio::test]
 async fn joins_again_when_the_group_rebalances() {
     let (broker, mut member) = started().await;
     member.poll(SOON).await.unwrap();
-    broker.fail_next(ApiKey::Heartbeat, InjectedFault::Reject(ErrorCode::RebalanceInProgress));
+    broker.fail_next(
+        ApiKey::Heartbeat,
+        InjectedFault::Reject(ErrorCode::RebalanceInProgress),
+    );
     let beats = broker.count(ApiKey::Heartbeat);
     while broker.count(ApiKey::Heartbeat) < beats + 2 {
         env::clock::sleep(SOON / 4).await;
     }
-    assert_eq!(member.poll(SOON).await.unwrap(), [], "committed before it joined again");
+    assert_eq!(
+        member.poll(SOON).await.unwrap(),
+        [],
+        "committed before it joined again"
+    );
     assert_eq!(broker.count(ApiKey::JoinGroup), 3);
     assert_eq!(broker.count(ApiKey::SyncGroup), 2);
 }
@@ -71,8 +101,14 @@ async fn a_member_that_was_thrown_out_comes_back_under_a_new_id() {
     let (broker, mut member) = started().await;
     member.poll(SOON).await.unwrap();
     let first_id = member.member_id().unwrap().to_owned();
-    broker.fail_next(ApiKey::OffsetCommit, InjectedFault::Reject(ErrorCode::UnknownMemberId));
-    broker.fail_next(ApiKey::JoinGroup, InjectedFault::Reject(ErrorCode::UnknownMemberId));
+    broker.fail_next(
+        ApiKey::OffsetCommit,
+        InjectedFault::Reject(ErrorCode::UnknownMemberId),
+    );
+    broker.fail_next(
+        ApiKey::JoinGroup,
+        InjectedFault::Reject(ErrorCode::UnknownMemberId),
+    );
     // The commit of this poll is refused; its records are the old positions' and none are left.
     member.poll(SOON).await.unwrap();
     let again = member.poll(SOON).await.unwrap();
@@ -86,7 +122,10 @@ async fn a_commit_that_is_refused_says_so() {
     let mut member = member;
     member.options.auto_commit = false;
     member.poll(SOON).await.unwrap();
-    broker.fail_next(ApiKey::OffsetCommit, InjectedFault::Reject(ErrorCode::IllegalGeneration));
+    broker.fail_next(
+        ApiKey::OffsetCommit,
+        InjectedFault::Reject(ErrorCode::IllegalGeneration),
+    );
     let error = member.commit().await.unwrap_err();
     assert_eq!(error.code(), Some(ErrorCode::IllegalGeneration));
     assert_eq!(committed(&broker), []);
@@ -95,7 +134,10 @@ async fn a_commit_that_is_refused_says_so() {
 #[tokio::test]
 async fn a_refusal_for_good_ends_the_join() {
     let (broker, mut member) = started().await;
-    broker.fail_next(ApiKey::JoinGroup, InjectedFault::Reject(ErrorCode::GroupAuthorizationFailed));
+    broker.fail_next(
+        ApiKey::JoinGroup,
+        InjectedFault::Reject(ErrorCode::GroupAuthorizationFailed),
+    );
     let error = member.poll(SOON).await.unwrap_err();
     assert_eq!(error.code(), Some(ErrorCode::GroupAuthorizationFailed));
     assert!(error.to_string().contains("group g"), "{error}");
@@ -103,8 +145,16 @@ async fn a_refusal_for_good_ends_the_join() {
 
 #[tokio::test]
 async fn a_member_that_is_refused_for_good_reads_no_further() {
-    for api in [ApiKey::Heartbeat, ApiKey::OffsetCommit, ApiKey::JoinGroup, ApiKey::SyncGroup] {
-        for code in [ErrorCode::FencedInstanceId, ErrorCode::GroupAuthorizationFailed] {
+    for api in [
+        ApiKey::Heartbeat,
+        ApiKey::OffsetCommit,
+        ApiKey::JoinGroup,
+        ApiKey::SyncGroup,
+    ] {
+        for code in [
+            ErrorCode::FencedInstanceId,
+            ErrorCode::GroupAuthorizationFailed,
+        ] {
             let (broker, mut member) = started().await;
             if !matches!(api, ApiKey::JoinGroup | ApiKey::SyncGroup) {
                 member.poll(SOON).await.unwrap();
@@ -119,12 +169,22 @@ async fn a_member_that_is_refused_for_good_reads_no_further() {
                 }
             });
 
-            let Some(first) = first.await else { panic!("{api:?} {code:?} is not heard of") };
+            let Some(first) = first.await else {
+                panic!("{api:?} {code:?} is not heard of")
+            };
             assert_eq!(first.code(), Some(code), "{api:?}");
             let fetches = broker.count(ApiKey::Fetch);
             let joins = broker.count(ApiKey::JoinGroup);
-            assert_eq!(member.poll(SOON).await.unwrap_err().code(), Some(code), "{api:?}");
-            assert_eq!(member.commit().await.unwrap_err().code(), Some(code), "{api:?}");
+            assert_eq!(
+                member.poll(SOON).await.unwrap_err().code(),
+                Some(code),
+                "{api:?}"
+            );
+            assert_eq!(
+                member.commit().await.unwrap_err().code(),
+                Some(code),
+                "{api:?}"
+            );
 
             let after = (broker.count(ApiKey::Fetch), broker.count(ApiKey::JoinGroup));
             assert_eq!(after, (fetches, joins), "{api:?} {code:?}: it went on");
@@ -142,6 +202,10 @@ async fn waiting_at_the_coordinator_holds_nobody_else_up() {
     while broker.count(ApiKey::JoinGroup) == 0 {
         env::clock::sleep(SOON / 4).await;
     }
-    assert_eq!(cluster.topics().await.unwrap().len(), 1, "answered while the join waits");
+    assert_eq!(
+        cluster.topics().await.unwrap().len(),
+        1,
+        "answered while the join waits"
+    );
     joining.abort();
 }

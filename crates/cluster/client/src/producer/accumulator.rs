@@ -82,7 +82,10 @@ impl Accumulator {
             .collect();
         let state = &mut *self.state.lock();
         let is_full = |batch: &mut Batch| {
-            let bytes = batch.builder.size_estimate().saturating_add(record.size_max());
+            let bytes = batch
+                .builder
+                .size_estimate()
+                .saturating_add(record.size_max());
             bytes > self.batch_options.max_bytes
         };
         if let Some(batch) = state.open.take_if(is_full) {
@@ -102,13 +105,22 @@ impl Accumulator {
                 state.last_outcome = Some(receiver);
                 let builder =
                     BatchBuilder::new(self.batch_options.codec).level(self.batch_options.level);
-                no_batch.insert(Batch { builder, outcome, reservation })
+                no_batch.insert(Batch {
+                    builder,
+                    outcome,
+                    reservation,
+                })
             }
         };
 
         let index = i64::from(batch.builder.record_count());
         let timestamp = record.timestamp.unwrap_or(now);
-        batch.builder.push(timestamp, record.key.as_deref(), record.value.as_deref(), &headers);
+        batch.builder.push(
+            timestamp,
+            record.key.as_deref(),
+            record.value.as_deref(),
+            &headers,
+        );
         Delivery {
             outcome: batch.outcome.subscribe(),
             partition: self.topic_partition.partition,
@@ -152,7 +164,9 @@ impl Accumulator {
             }
 
             let is_linger_over = linger.is_zero()
-                || env::clock::timeout(linger, self.changed.notified()).await.is_none();
+                || env::clock::timeout(linger, self.changed.notified())
+                    .await
+                    .is_none();
             // A batch that was opened meanwhile may leave before its linger is over, which does no
             // harm.
             if is_linger_over {
@@ -192,7 +206,11 @@ enum ProducerIdScope {
 
 impl Sender {
     pub(super) fn new(cluster: Cluster, options: ProducerOptions) -> Self {
-        Sender { cluster, options, shared_producer_id: OnceCell::new() }
+        Sender {
+            cluster,
+            options,
+            shared_producer_id: OnceCell::new(),
+        }
     }
 
     pub(super) fn options(&self) -> &ProducerOptions {
@@ -208,8 +226,11 @@ impl Sender {
         let mut sequence_state = None;
         let mut id_scope = ProducerIdScope::Shared;
         loop {
-            let Batch { builder, outcome, reservation } =
-                accumulator.next_batch(self.options.linger).await;
+            let Batch {
+                builder,
+                outcome,
+                reservation,
+            } = accumulator.next_batch(self.options.linger).await;
             let result = self
                 .send_batch(
                     &accumulator.topic_partition,
@@ -237,7 +258,9 @@ impl Sender {
         id_scope: &mut ProducerIdScope,
     ) -> Result<Appended, ClientError> {
         let idempotent = self.options.idempotent && self.options.acks == Acks::All;
-        let mut backoff = self.cluster.backoff_with_timeout(self.options.delivery_timeout);
+        let mut backoff = self
+            .cluster
+            .backoff_with_timeout(self.options.delivery_timeout);
         let record_count = builder.record_count();
         let mut encoded_batch: Option<Bytes> = None;
         let mut may_be_written = false;
@@ -245,7 +268,11 @@ impl Sender {
         loop {
             if idempotent && sequence_state.is_none() {
                 let (id, epoch) = self.producer_id(*id_scope).await?;
-                *sequence_state = Some(SequenceState { id, epoch, next_sequence: 0 });
+                *sequence_state = Some(SequenceState {
+                    id,
+                    epoch,
+                    next_sequence: 0,
+                });
                 // The batch has to be encoded again under the new producer id.
                 encoded_batch = None;
             }
@@ -313,12 +340,17 @@ impl Sender {
         if scope == ProducerIdScope::Dedicated {
             return self.init_producer_id().await;
         }
-        self.shared_producer_id.get_or_try_init(|| self.init_producer_id()).await.copied()
+        self.shared_producer_id
+            .get_or_try_init(|| self.init_producer_id())
+            .await
+            .copied()
     }
 
     /// Requests a new producer id and epoch, and retries until the delivery timeout.
     async fn init_producer_id(&self) -> Result<(ProducerId, ProducerEpoch), ClientError> {
-        let mut backoff = self.cluster.backoff_with_timeout(self.options.delivery_timeout);
+        let mut backoff = self
+            .cluster
+            .backoff_with_timeout(self.options.delivery_timeout);
         loop {
             match self.cluster.init_producer_id().await {
                 Err(error) if error.is_retriable() && backoff.wait().await => {}

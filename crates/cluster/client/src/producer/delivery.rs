@@ -35,7 +35,9 @@ impl Delivery {
         let outcome = wait_for_outcome(&mut self.outcome).await?;
         Ok(Delivered {
             partition: self.partition,
-            offset: outcome.base_offset.map(|base| base.plus(self.index_in_batch)),
+            offset: outcome
+                .base_offset
+                .map(|base| base.plus(self.index_in_batch)),
             append_time: outcome.append_time,
         })
     }

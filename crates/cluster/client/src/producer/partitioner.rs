@@ -50,7 +50,13 @@ impl Partitioner {
 
         let partition_count = u64::try_from(partition_count).unwrap_or(1).max(1);
         let partition = i32::try_from(env.random.next_u64() % partition_count).unwrap_or(0);
-        sticky.insert(record.topic.clone(), StickyPartition { partition, bytes: record_bytes });
+        sticky.insert(
+            record.topic.clone(),
+            StickyPartition {
+                partition,
+                bytes: record_bytes,
+            },
+        );
         partition
     }
 }

@@ -31,8 +31,11 @@ pub struct AmqpConfig {
 impl AmqpConfig {
     /// Reads the `amqp.*` and `stomp.*` settings.
     pub(crate) fn read(reader: SettingsReader<'_>) -> AmqpConfig {
-        let list =
-            |name| list::items(&reader.text(name).unwrap_or_default()).map(str::to_owned).collect();
+        let list = |name| {
+            list::items(&reader.text(name).unwrap_or_default())
+                .map(str::to_owned)
+                .collect()
+        };
         AmqpConfig {
             listeners: list("amqp.listeners"),
             stomp_listeners: list("stomp.listeners"),

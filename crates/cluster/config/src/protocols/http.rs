@@ -27,7 +27,9 @@ impl BrokerConfig {
     /// Reads the `http.*` settings, and normalizes their URLs and the path prefix.
     #[must_use]
     pub fn http(&self) -> HttpConfig {
-        let reader = SettingsReader { settings: self.settings() };
+        let reader = SettingsReader {
+            settings: self.settings(),
+        };
         let text = |name| reader.text(name).unwrap_or_default();
         let urls = |name| {
             list::items(&text(name))

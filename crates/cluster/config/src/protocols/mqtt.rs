@@ -75,11 +75,19 @@ impl MqttConfig {
                 let value = value.to_owned();
                 let expected = expected.to_owned();
                 let location = ErrorLocation::from_source(setting.source.clone());
-                errors.push(ConfigError::Value { key, value, expected, at: location });
+                errors.push(ConfigError::Value {
+                    key,
+                    value,
+                    expected,
+                    at: location,
+                });
             }
         };
 
-        let default_rule = MqttMappingRule { prefix: "".into(), topic: text("mqtt.topic").into() };
+        let default_rule = MqttMappingRule {
+            prefix: "".into(),
+            topic: text("mqtt.topic").into(),
+        };
         if !is_valid_log_topic(&default_rule.topic) {
             add_error(
                 "mqtt.topic",
@@ -99,7 +107,10 @@ impl MqttConfig {
         rules.sort_by_key(|rule| std::cmp::Reverse(rule.prefix.len()));
         let exchange_filters =
             Vec::from_iter(list::items(&text("mqtt.amq.topic.filters")).map(str::to_owned));
-        for filter in exchange_filters.iter().filter(|filter| !names::is_valid_filter(filter)) {
+        for filter in exchange_filters
+            .iter()
+            .filter(|filter| !names::is_valid_filter(filter))
+        {
             add_error(
                 "mqtt.amq.topic.filters",
                 filter,
@@ -108,7 +119,9 @@ impl MqttConfig {
         }
 
         MqttConfig {
-            listeners: list::items(&text("mqtt.listeners")).map(str::to_owned).collect(),
+            listeners: list::items(&text("mqtt.listeners"))
+                .map(str::to_owned)
+                .collect(),
             connections_max: reader.parsed("mqtt.max.connections"),
             in_flight_max: reader.parsed("mqtt.max.inflight"),
             packet_bytes_max: reader.parsed("mqtt.max.packet.bytes"),
@@ -134,15 +147,20 @@ impl MqttConfig {
     /// covers all names which the filter matches.
     #[must_use]
     pub fn rule_for(&self, name: &str) -> &MqttMappingRule {
-        self.rules.iter().find(|rule| name.starts_with(&*rule.prefix)).unwrap_or(&self.default_rule)
+        self.rules
+            .iter()
+            .find(|rule| name.starts_with(&*rule.prefix))
+            .unwrap_or(&self.default_rule)
     }
 
     /// Converts an MQTT topic name to its routing key at AMQP's exchange `amq.topic`. `None` if `mqtt.amq.topic.filters` does not match
     /// the name, or if it is too long for a routing key.
     #[must_use]
     pub fn routing_key_of(&self, mqtt_topic: &str) -> Option<String> {
-        let is_bridged =
-            self.exchange_filters.iter().any(|filter| names::matches(filter, mqtt_topic));
+        let is_bridged = self
+            .exchange_filters
+            .iter()
+            .any(|filter| names::matches(filter, mqtt_topic));
         (is_bridged && mqtt_topic.len() <= u8::MAX.into()).then(|| swap_separators(mqtt_topic))
     }
 
@@ -154,8 +172,11 @@ impl MqttConfig {
             return None;
         }
 
-        let is_bridged =
-            |name: &str| self.exchange_filters.iter().any(|filter| names::matches(filter, name));
+        let is_bridged = |name: &str| {
+            self.exchange_filters
+                .iter()
+                .any(|filter| names::matches(filter, name))
+        };
         Some(swap_separators(key)).filter(|name| names::is_valid_topic(name) && is_bridged(name))
     }
 }
@@ -179,7 +200,9 @@ fn is_valid_log_topic(name: &str) -> bool {
 fn has_wrong_separator(text: &str) -> bool {
     let is_separator =
         |character: char| character.is_whitespace() || ";|，；、".contains(character);
-    text.trim_start().split_once(is_separator).is_some_and(|(topic, _)| is_valid_log_topic(topic))
+    text.trim_start()
+        .split_once(is_separator)
+        .is_some_and(|(topic, _)| is_valid_log_topic(topic))
 }
 
 /// Parses one `PREFIX=TOPIC` of `mqtt.rules`, which maps a prefix of MQTT topics to a Kafka topic. `orders`, `orders/` and `orders/#` are the same prefix. The prefix and the topic must differ from those of the `earlier` mappings and of the default. The error says what was expected.
@@ -199,12 +222,19 @@ fn parse_rule(
         return Err("a comma between two mappings");
     }
 
-    let rule = MqttMappingRule { prefix: format!("{bare_prefix}/").into(), topic: topic.into() };
+    let rule = MqttMappingRule {
+        prefix: format!("{bare_prefix}/").into(),
+        topic: topic.into(),
+    };
     let mut others = earlier.iter().chain([default_rule]);
     if others.any(|other| other.prefix == rule.prefix || other.topic == rule.topic) {
         return Err(
             "a prefix and a topic that no other mapping has, and not the topic of mqtt.topic",
         );
     }
-    if earlier.len() < RULES_MAX { Ok(rule) } else { Err("at most 1,000 mappings") }
+    if earlier.len() < RULES_MAX {
+        Ok(rule)
+    } else {
+        Err("at most 1,000 mappings")
+    }
 }

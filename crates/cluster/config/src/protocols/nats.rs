@@ -39,8 +39,11 @@ pub struct NatsConfig {
 impl NatsConfig {
     /// Reads the `nats.*` and `service.*` settings.
     pub(crate) fn read(reader: SettingsReader<'_>) -> NatsConfig {
-        let list =
-            |name| list::items(&reader.text(name).unwrap_or_default()).map(str::to_owned).collect();
+        let list = |name| {
+            list::items(&reader.text(name).unwrap_or_default())
+                .map(str::to_owned)
+                .collect()
+        };
         NatsConfig {
             listeners: list("nats.listeners"),
             websocket_listeners: list("nats.websocket.listeners"),

@@ -25,9 +25,13 @@ pub struct NotifyConfig {
 impl NotifyConfig {
     /// Reads the `notify.*` settings, which configure notifications to end users.
     pub(crate) fn read(reader: SettingsReader<'_>) -> NotifyConfig {
-        let categories = reader.text("notify.long.term.categories").unwrap_or_default();
+        let categories = reader
+            .text("notify.long.term.categories")
+            .unwrap_or_default();
         NotifyConfig {
-            channels_file: reader.text("notify.channels.file").filter(|path| !path.is_empty()),
+            channels_file: reader
+                .text("notify.channels.file")
+                .filter(|path| !path.is_empty()),
             long_term_categories: list::items(&categories).map(str::to_owned).collect(),
             state_bytes_max: reader.parsed("notify.max.state.bytes"),
             streams_max: reader.parsed("notify.max.streams"),

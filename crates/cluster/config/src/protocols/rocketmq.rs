@@ -44,8 +44,11 @@ pub struct RocketMqConfig {
 impl RocketMqConfig {
     /// Reads the `rocketmq.*` settings.
     pub(crate) fn read(reader: SettingsReader<'_>) -> RocketMqConfig {
-        let list =
-            |name| list::items(&reader.text(name).unwrap_or_default()).map(str::to_owned).collect();
+        let list = |name| {
+            list::items(&reader.text(name).unwrap_or_default())
+                .map(str::to_owned)
+                .collect()
+        };
         RocketMqConfig {
             listeners: list("rocketmq.listeners"),
             remoting_listeners: list("rocketmq.remoting.listeners"),

@@ -7,7 +7,9 @@ use crate::tables;
 
 fn started_with(assignments: &[&str]) -> BrokerConfig {
     let mut settings = Settings::new();
-    assignments.iter().for_each(|it| settings.set_flag(it).unwrap());
+    assignments
+        .iter()
+        .for_each(|it| settings.set_flag(it).unwrap());
     BrokerConfig::from_settings(settings).unwrap()
 }
 
@@ -48,7 +50,11 @@ fn a_conflict_in_another_setting_leaves_the_retention_of_the_cluster() {
         };
         let (node, errors) =
             started_with(&[]).with_cluster_configs(&cluster(&agreed).apply(&[change]).0);
-        assert_eq!(node.topic_defaults, started_with(&agreed).topic_defaults, "with {key}");
+        assert_eq!(
+            node.topic_defaults,
+            started_with(&agreed).topic_defaults,
+            "with {key}"
+        );
         assert_eq!(!errors.is_empty(), conflicts, "{key}: {errors:?}");
     }
 }
@@ -71,7 +77,10 @@ fn a_node_uses_the_values_of_its_cluster() {
     for (own, agreed) in [(&[][..], &chosen[..]), (&chosen, &[])] {
         let node = joined(own, agreed);
         let expected = started_with(agreed);
-        assert_eq!(node.topic_defaults, expected.topic_defaults, "a node with {own:?}");
+        assert_eq!(
+            node.topic_defaults, expected.topic_defaults,
+            "a node with {own:?}"
+        );
         assert_eq!(node.mqtt, expected.mqtt, "a node with {own:?}");
     }
 }
@@ -79,8 +88,14 @@ fn a_node_uses_the_values_of_its_cluster() {
 #[test]
 fn a_retention_in_another_unit_is_the_same_value() {
     let hours = started_with(&["log.retention.hours=2"]);
-    assert_eq!(hours.shared_values(), started_with(&["log.retention.ms=7200000"]).shared_values());
-    assert_eq!(joined(&["log.retention.hours=2"], &["log.retention.minutes=120"]), hours);
+    assert_eq!(
+        hours.shared_values(),
+        started_with(&["log.retention.ms=7200000"]).shared_values()
+    );
+    assert_eq!(
+        joined(&["log.retention.hours=2"], &["log.retention.minutes=120"]),
+        hours
+    );
 }
 
 #[test]
@@ -94,9 +109,17 @@ fn a_setting_that_needs_a_restart_keeps_the_longer_time() {
 #[test]
 fn a_default_that_contradicts_a_topic_leaves_it_its_own_settings() {
     let broker = started_with(&["log.cleaner.min.compaction.lag.ms=2000"]);
-    let own = [("cleanup.policy", "compact"), ("max.compaction.lag.ms", "1000")];
-    let own = own.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+    let own = [
+        ("cleanup.policy", "compact"),
+        ("max.compaction.lag.ms", "1000"),
+    ];
+    let own = own
+        .map(|(key, value)| (key.to_owned(), value.to_owned()))
+        .into();
     let log = crate::TopicConfig::effective(&broker, &own).log;
     assert!(log.cleanup.compact && !log.cleanup.delete, "{log:?}");
-    assert_eq!((log.min_compaction_lag_ms, log.max_compaction_lag_ms), (1_000, 1_000));
+    assert_eq!(
+        (log.min_compaction_lag_ms, log.max_compaction_lag_ms),
+        (1_000, 1_000)
+    );
 }

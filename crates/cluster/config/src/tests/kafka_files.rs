@@ -62,14 +62,22 @@ fn read(file: &str) -> BrokerConfig {
 
 #[test]
 fn a_stock_file_starts_a_broker_for_this_machine() {
-    let bootstrap =
-        KRAFT.replace("controller.quorum.voters=1@", "controller.quorum.bootstrap.servers=");
+    let bootstrap = KRAFT.replace(
+        "controller.quorum.voters=1@",
+        "controller.quorum.bootstrap.servers=",
+    );
     for file in [KRAFT, &bootstrap] {
         let config = read(file);
         let shown = |all: &[Listener]| all.iter().map(ToString::to_string).collect::<Vec<_>>();
         assert_eq!(shown(&config.listeners), ["PLAINTEXT://127.0.0.1:9092"]);
-        assert_eq!(shown(&config.advertised_listeners), ["PLAINTEXT://localhost:9092"]);
-        assert_eq!(shown(&config.loopback_only_listeners), ["PLAINTEXT://:9092"]);
+        assert_eq!(
+            shown(&config.advertised_listeners),
+            ["PLAINTEXT://localhost:9092"]
+        );
+        assert_eq!(
+            shown(&config.loopback_only_listeners),
+            ["PLAINTEXT://:9092"]
+        );
         assert_eq!(config.log_dirs, [Path::new("/tmp/kraft-combined-logs")]);
         assert_eq!((config.node_id, config.num_network_threads), (1, Some(3)));
 
@@ -96,7 +104,11 @@ fn a_file_from_the_time_of_zookeeper_does_too() {
     let config = read(ZOOKEEPER);
     assert_eq!(config.node_id, 0);
     assert!(config.listeners[0].is_loopback());
-    assert_eq!(read("broker.id=-1\n").node_id, 1, "an id that Kafka would choose");
+    assert_eq!(
+        read("broker.id=-1\n").node_id,
+        1,
+        "an id that Kafka would choose"
+    );
     assert_eq!(read("broker.id=3\nnode.id=3\n").node_id, 3);
 }
 
@@ -108,7 +120,11 @@ fn listeners_are_told_apart_by_name() {
          controller.listener.names=CONTROLLER\n\
          listener.security.protocol.map=INSIDE:PLAINTEXT,OUTSIDE:plaintext,CONTROLLER:SSL\n",
     );
-    let hosts: Vec<_> = config.advertised_listeners.iter().map(Listener::host_and_port).collect();
+    let hosts: Vec<_> = config
+        .advertised_listeners
+        .iter()
+        .map(Listener::host_and_port)
+        .collect();
     assert_eq!(hosts, ["broker:29092", "example.org:9092"]);
     assert_eq!(config.listeners.len(), 2);
 }
@@ -178,7 +194,11 @@ fn what_would_be_missed_is_refused() {
             "broker.id=1 is not node.id=2; leave out broker.id, the older name of the same setting",
         ),
     ] {
-        assert_eq!(complaints(file), format!("server.properties:1: {complaint}\n"), "for {file}");
+        assert_eq!(
+            complaints(file),
+            format!("server.properties:1: {complaint}\n"),
+            "for {file}"
+        );
     }
     // These settings are accepted with values that ask for nothing.
     read("authorizer.class.name=\nssl.client.auth=none\nremote.log.storage.system.enable=false\n");
@@ -188,7 +208,10 @@ fn what_would_be_missed_is_refused() {
 fn files_are_read_however_they_were_saved() {
     let text = "node.id=7\nbroker.rack=k\u{f6}ln\n";
     let utf16 = |bytes: fn(u16) -> [u8; 2]| -> Vec<u8> {
-        format!("\u{feff}{text}").encode_utf16().flat_map(bytes).collect()
+        format!("\u{feff}{text}")
+            .encode_utf16()
+            .flat_map(bytes)
+            .collect()
     };
     let check = |format: Format, content: Vec<u8>, how: &str| {
         let mut settings = Settings::new();
@@ -203,15 +226,27 @@ fn files_are_read_however_they_were_saved() {
 
     let properties = [
         (text.as_bytes().to_vec(), "UTF-8"),
-        (format!("\u{feff}{text}").into_bytes(), "with a byte-order mark"),
+        (
+            format!("\u{feff}{text}").into_bytes(),
+            "with a byte-order mark",
+        ),
         (utf16(u16::to_le_bytes), "UTF-16, little-endian"),
         (utf16(u16::to_be_bytes), "UTF-16, big-endian"),
-        (b"node.id=7\nbroker.rack=k\xf6ln".to_vec(), "Latin-1, as Java reads it"),
+        (
+            b"node.id=7\nbroker.rack=k\xf6ln".to_vec(),
+            "Latin-1, as Java reads it",
+        ),
         (text.replace('\n', "\r\n").into_bytes(), "CRLF"),
         (text.replace('\n', "\r").into_bytes(), "CR"),
-        (text.replace('\n', " \t\n\n\n").into_bytes(), "blanks at the end"),
+        (
+            text.replace('\n', " \t\n\n\n").into_bytes(),
+            "blanks at the end",
+        ),
         (text.replace('=', ": ").into_bytes(), "colons"),
-        (text.replace("=7", "=\\\r\n   7").into_bytes(), "a continued line"),
+        (
+            text.replace("=7", "=\\\r\n   7").into_bytes(),
+            "a continued line",
+        ),
     ];
 
     for (content, how) in properties {
@@ -220,7 +255,11 @@ fn files_are_read_however_they_were_saved() {
 
     let toml = "node.id = 7 \r\nbroker.rack = 'k\u{f6}ln'\t\r\n\r\n";
     check(Format::Toml, toml.as_bytes().to_vec(), "TOML with CRLF");
-    check(Format::Toml, format!("\u{feff}{toml}").into_bytes(), "TOML with a byte-order mark");
+    check(
+        Format::Toml,
+        format!("\u{feff}{toml}").into_bytes(),
+        "TOML with a byte-order mark",
+    );
     let complaint = |format: Format, content: &[u8]| {
         let errors = Settings::new().add_file("f", format, content);
         errors.first().map(ToString::to_string).unwrap_or_default()
@@ -244,7 +283,10 @@ fn files_are_read_however_they_were_saved() {
     );
 
     let mut settings = Settings::new();
-    assert_eq!(settings.add_file("f", Format::Properties, "broker.rack=\\uD83D\\uDE00"), []);
+    assert_eq!(
+        settings.add_file("f", Format::Properties, "broker.rack=\\uD83D\\uDE00"),
+        []
+    );
     assert_eq!(settings.explicit("broker.rack")[0].value, "\u{1f600}");
 }
 
@@ -253,15 +295,26 @@ fn the_port_alone_can_be_changed() {
     let with_port = |file: &str| {
         let mut settings = Settings::new();
         assert_eq!(settings.add_file("f", Format::Properties, file), []);
-        settings.set_port(5, "--port").map_err(|error| error.to_string())?;
+        settings
+            .set_port(5, "--port")
+            .map_err(|error| error.to_string())?;
         let config = BrokerConfig::from_settings(settings).unwrap();
         let shown = |listener: &Listener| listener.to_string();
-        Ok((shown(&config.listeners[0]), shown(&config.advertised_listeners[0])))
+        Ok((
+            shown(&config.listeners[0]),
+            shown(&config.advertised_listeners[0]),
+        ))
     };
 
     let both = |listener: &str, advertised: &str| Ok((listener.to_owned(), advertised.to_owned()));
-    assert_eq!(with_port(""), both("PLAINTEXT://127.0.0.1:5", "PLAINTEXT://127.0.0.1:5"));
-    assert_eq!(with_port(KRAFT), both("PLAINTEXT://127.0.0.1:5", "PLAINTEXT://localhost:5"));
+    assert_eq!(
+        with_port(""),
+        both("PLAINTEXT://127.0.0.1:5", "PLAINTEXT://127.0.0.1:5")
+    );
+    assert_eq!(
+        with_port(KRAFT),
+        both("PLAINTEXT://127.0.0.1:5", "PLAINTEXT://localhost:5")
+    );
     assert_eq!(
         with_port(
             "allow.insecure.listeners=true\nlisteners=PLAINTEXT://:1\nadvertised.listeners=PLAINTEXT://a:2"
@@ -273,8 +326,10 @@ fn the_port_alone_can_be_changed() {
     let several = "listeners=A://localhost:1,B://localhost:2\nlistener.security.protocol.map=A:PLAINTEXT,B:PLAINTEXT";
     assert_eq!(
         with_port(several),
-        Err("--port: a port alone needs exactly one listener for clients; set \
+        Err(
+            "--port: a port alone needs exactly one listener for clients; set \
              listeners=NAME://HOST:PORT,..."
-            .to_owned())
+                .to_owned()
+        )
     );
 }

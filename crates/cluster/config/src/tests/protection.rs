@@ -21,7 +21,11 @@ fn what_protects_and_is_not_done_stops_the_start() {
         "quota.producer.default=1000",
         "sasl.server.max.receive.size=1024",
     ] {
-        assert!(complaints(line).contains(" asks for "), "{line}: {}", complaints(line));
+        assert!(
+            complaints(line).contains(" asks for "),
+            "{line}: {}",
+            complaints(line)
+        );
     }
     let harmless = "ssl.trustmanager.algorithm=PKIX\nssl.protocol=TLSv1.3\nconfluent.value.schema.validation=false\n\
                     confluent.support.metrics.enable=true\noffsets.topic.replication.factor=3";
@@ -36,7 +40,12 @@ fn tokens_need_an_issuer_and_an_audience() {
     for (claim, other) in [("issuer", "audience"), ("audience", "issuer")] {
         let known = format!("sasl.oauthbearer.expected.{other}=x\n");
         assert!(with(&known).contains(&format!("set sasl.oauthbearer.expected.{claim}, or")));
-        assert_eq!(with(&format!("{known}sasl.oauthbearer.allow.unverified.{claim}=true")), "");
+        assert_eq!(
+            with(&format!(
+                "{known}sasl.oauthbearer.allow.unverified.{claim}=true"
+            )),
+            ""
+        );
     }
 }
 
@@ -57,8 +66,16 @@ fn front_ends_demand_what_the_weakest_public_listener_does() {
             Some("SASL_SSL"),
             false,
         ),
-        ("listeners=SSL://a:1\nssl.client.auth=required", Some("SSL"), false),
-        ("listeners=SSL://a:1,SASL_SSL://a:2\nssl.client.auth=required", None, false),
+        (
+            "listeners=SSL://a:1\nssl.client.auth=required",
+            Some("SSL"),
+            false,
+        ),
+        (
+            "listeners=SSL://a:1,SASL_SSL://a:2\nssl.client.auth=required",
+            None,
+            false,
+        ),
         (
             "listeners=SSL://a:1,SASL_SSL://127.0.0.1:2\nssl.client.auth=required",
             Some("SSL"),
@@ -79,12 +96,19 @@ fn front_ends_demand_what_the_weakest_public_listener_does() {
     ] {
         let mut settings = Settings::new();
         assert_eq!(settings.add_file("file", Format::Properties, file), []);
-        let demands = BrokerConfig::from_settings(settings).unwrap().security.auth_requirements;
+        let demands = BrokerConfig::from_settings(settings)
+            .unwrap()
+            .security
+            .auth_requirements;
         assert_eq!(
             (demands.mtls_listener.as_deref(), demands.requires_token),
             (certificate, token),
             "{file}"
         );
-        assert_eq!(demands.oauth_listener.as_deref(), token.then_some("SASL_SSL"), "{file}");
+        assert_eq!(
+            demands.oauth_listener.as_deref(),
+            token.then_some("SASL_SSL"),
+            "{file}"
+        );
     }
 }

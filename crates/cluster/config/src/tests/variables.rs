@@ -20,8 +20,14 @@ fn the_variables_of_kafkas_images_are_settings() {
         ("CLUSTER_ID", "4L6g3nShT-eMCtK--X86sw"),
         ("KAFKA_NODE_ID", "2"),
         ("KAFKA_PROCESS_ROLES", "broker,controller"),
-        ("KAFKA_LISTENERS", "PLAINTEXT://:29092,CONTROLLER://:29093,PLAINTEXT_HOST://:9092"),
-        ("KAFKA_ADVERTISED_LISTENERS", "PLAINTEXT://broker:29092,PLAINTEXT_HOST://localhost:9092"),
+        (
+            "KAFKA_LISTENERS",
+            "PLAINTEXT://:29092,CONTROLLER://:29093,PLAINTEXT_HOST://:9092",
+        ),
+        (
+            "KAFKA_ADVERTISED_LISTENERS",
+            "PLAINTEXT://broker:29092,PLAINTEXT_HOST://localhost:9092",
+        ),
         (
             "KAFKA_LISTENER_SECURITY_PROTOCOL_MAP",
             "CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT,PLAINTEXT_HOST:PLAINTEXT",
@@ -31,7 +37,10 @@ fn the_variables_of_kafkas_images_are_settings() {
         ("KAFKA_INTER_BROKER_LISTENER_NAME", "PLAINTEXT"),
         ("KAFKA_OFFSETS_TOPIC_REPLICATION_FACTOR", "1"),
         ("KAFKA_GROUP_INITIAL_REBALANCE_DELAY_MS", "0"),
-        ("KAFKA_METRIC_REPORTERS", "io.confluent.metrics.reporter.ConfluentMetricsReporter"),
+        (
+            "KAFKA_METRIC_REPORTERS",
+            "io.confluent.metrics.reporter.ConfluentMetricsReporter",
+        ),
         ("KAFKA_CONFLUENT_SUPPORT_METRICS_ENABLE", "false"),
         ("KAFKA_LOG_DIRS", "/tmp/kraft-combined-logs"),
     ])
@@ -54,7 +63,11 @@ fn the_variables_of_kafkas_images_are_settings() {
 
 #[test]
 fn walsers_own_variables_win() {
-    let all = [("WALSER_NODE_ID", "1"), ("KAFKA_CFG_NODE_ID", "2"), ("KAFKA_NODE_ID", "3")];
+    let all = [
+        ("WALSER_NODE_ID", "1"),
+        ("KAFKA_CFG_NODE_ID", "2"),
+        ("KAFKA_NODE_ID", "3"),
+    ];
     for strongest in 0..all.len() {
         let config = read(&all[strongest..]).unwrap();
         assert_eq!(config.node_id.to_string(), all[strongest].1);
@@ -77,8 +90,10 @@ fn what_kubernetes_says_of_a_service_is_no_setting() {
         .map(|(name, value)| (format!("{service}_{name}"), value))
         .into();
 
-        let variables: Vec<(&str, &str)> =
-            variables.iter().map(|(name, value)| (name.as_str(), *value)).collect();
+        let variables: Vec<(&str, &str)> = variables
+            .iter()
+            .map(|(name, value)| (name.as_str(), *value))
+            .collect();
         let config = read(&variables).unwrap();
         assert_eq!(config, BrokerConfig::default(), "{service}");
     }

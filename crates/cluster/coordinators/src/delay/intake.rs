@@ -61,7 +61,9 @@ pub fn hide_delayed_records(
         return Err((0, DelayError::Reserved));
     }
 
-    let Ok(section) = batch.uncompressed_records(section_bytes_max) else { return Ok(None) };
+    let Ok(section) = batch.uncompressed_records(section_bytes_max) else {
+        return Ok(None);
+    };
     if check_records(&section, &batch.header).is_err() {
         return Ok(None);
     }
@@ -123,10 +125,15 @@ pub fn hide_delayed_records(
     }
 
     rewritten.extend_from_slice(section.get(copied_up_to..).unwrap_or_default());
-    let visibility =
-        if has_delayed { BatchVisibility::HasHidden } else { BatchVisibility::AllVisible };
+    let visibility = if has_delayed {
+        BatchVisibility::HasHidden
+    } else {
+        BatchVisibility::AllVisible
+    };
     let rewritten_batch = assemble_batch(batch.header, &rewritten, visibility);
-    rewritten_batch.map(Some).map_err(|error| (0, DelayError::Unwritable(error.to_string())))
+    rewritten_batch
+        .map(Some)
+        .map_err(|error| (0, DelayError::Unwritable(error.to_string())))
 }
 
 /// Whether the broker added the record's message id header when it delivered the record after an earlier delay. The broker puts that header directly before a [`DELIVER_AT`] header, whose time has passed.
@@ -159,8 +166,11 @@ fn parse_due_time(record: &Record<'_>, now: Timestamp) -> Result<Option<Timestam
         };
 
         let millis = value.and_then(|value| std::str::from_utf8(value).ok()?.parse::<i64>().ok());
-        let due =
-            base_time.plus_ms(millis.filter(|ms| *ms >= 0).ok_or(DelayError::NotANumber(header))?);
+        let due = base_time.plus_ms(
+            millis
+                .filter(|ms| *ms >= 0)
+                .ok_or(DelayError::NotANumber(header))?,
+        );
         if due.ms_since(now) > DELAY_MS_MAX {
             return Err(DelayError::TooFar(header));
         }

@@ -14,10 +14,15 @@ pub struct FiringKey {
 }
 
 impl FiringKey {
-    pub(super) const MAX: FiringKey =
-        FiringKey { due_time: Timestamp(i64::MAX), original_offset: Offset::MAX };
+    pub(super) const MAX: FiringKey = FiringKey {
+        due_time: Timestamp(i64::MAX),
+        original_offset: Offset::MAX,
+    };
 
     pub(super) fn decode(reader: &mut Reader<'_>) -> Result<FiringKey, MalformedRecord> {
-        Ok(FiringKey { due_time: Timestamp(reader.i64()?), original_offset: Offset(reader.i64()?) })
+        Ok(FiringKey {
+            due_time: Timestamp(reader.i64()?),
+            original_offset: Offset(reader.i64()?),
+        })
     }
 }

@@ -55,7 +55,13 @@ impl PendingMessages {
     pub fn apply(&mut self, change: PendingMessageChange, offset: Offset) {
         match change {
             PendingMessageChange::Half(due) => {
-                self.insert_half_record(FiringKey { due_time: due, original_offset: offset }, 0);
+                self.insert_half_record(
+                    FiringKey {
+                        due_time: due,
+                        original_offset: offset,
+                    },
+                    0,
+                );
             }
             PendingMessageChange::Checked(key) => self.reschedule_check(key, 1),
             PendingMessageChange::Ended(half_offset, outcome) => {
@@ -103,8 +109,10 @@ impl PendingMessages {
                 )
             }
             PendingMessageChange::Recalled(_) => {
-                let unread_keys =
-                    self.recalled.range(self.recall_owners.unread_key_range()).copied();
+                let unread_keys = self
+                    .recalled
+                    .range(self.recall_owners.unread_key_range())
+                    .copied();
                 let used = self.recalled.len();
                 self.recall_owners.is_within_user_limit(
                     owner,
@@ -137,7 +145,12 @@ impl PendingMessages {
     /// How a half record ended, if that was recently.
     #[must_use]
     pub fn recent_outcome(&self, origin: Offset) -> Option<HalfOutcome> {
-        Some(self.recent_outcomes.iter().find(|(offset, _)| *offset == origin)?.1)
+        Some(
+            self.recent_outcomes
+                .iter()
+                .find(|(offset, _)| *offset == origin)?
+                .1,
+        )
     }
 
     /// The half record that is checked next.
@@ -178,13 +191,17 @@ impl PendingMessages {
 
     fn insert_half_record(&mut self, key: FiringKey, checks: i16) {
         self.remove_half_record(key.original_offset);
-        self.half_records.insert(key.original_offset, (key.due_time, checks));
+        self.half_records
+            .insert(key.original_offset, (key.due_time, checks));
         self.check_schedule.insert(key);
     }
 
     fn remove_half_record(&mut self, origin: Offset) {
         if let Some((due, _)) = self.half_records.remove(&origin) {
-            self.check_schedule.remove(&FiringKey { due_time: due, original_offset: origin });
+            self.check_schedule.remove(&FiringKey {
+                due_time: due,
+                original_offset: origin,
+            });
         }
     }
 
@@ -204,7 +221,11 @@ impl PendingMessages {
             .iter()
             .map(|(offset, (due, checks))| [due.0, offset.0, i64::from(*checks)]);
         halves
-            .chain(self.recalled.iter().map(|key| [key.due_time.0, key.original_offset.0, -1]))
+            .chain(
+                self.recalled
+                    .iter()
+                    .map(|key| [key.due_time.0, key.original_offset.0, -1]),
+            )
             .flatten()
     }
 

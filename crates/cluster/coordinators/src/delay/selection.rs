@@ -61,7 +61,10 @@ impl TimerAction {
     fn rank(self, key: FiringKey, offset: Offset) -> FiringKey {
         match self {
             TimerAction::Fire(_) => key,
-            TimerAction::Move(_) => FiringKey { due_time: Timestamp(0), original_offset: offset },
+            TimerAction::Move(_) => FiringKey {
+                due_time: Timestamp(0),
+                original_offset: offset,
+            },
         }
     }
 }
@@ -76,12 +79,20 @@ impl<'a, T> TimerSelection<'a, T> {
         memory_bytes_max: usize,
     ) -> TimerSelection<'a, T> {
         let rank_limit = match action {
-            TimerAction::Fire(now) => FiringKey { due_time: now, original_offset: Offset::MAX },
+            TimerAction::Fire(now) => FiringKey {
+                due_time: now,
+                original_offset: Offset::MAX,
+            },
             TimerAction::Move(end_offset) => action.rank(FiringKey::MAX, end_offset),
         };
-        let ranks = timers.spans.iter().map(|span| action.rank(span.earliest_key, span.start));
-        let mut unvisited_spans: Vec<_> =
-            ranks.zip(0..).filter(|(rank, _)| *rank < rank_limit).collect();
+        let ranks = timers
+            .spans
+            .iter()
+            .map(|span| action.rank(span.earliest_key, span.start));
+        let mut unvisited_spans: Vec<_> = ranks
+            .zip(0..)
+            .filter(|(rank, _)| *rank < rank_limit)
+            .collect();
         // Spans are popped from the end, so the lowest rank goes last.
         unvisited_spans.sort_unstable_by_key(|(rank, _)| Reverse(*rank));
         let candidates = BTreeMap::new();
@@ -99,8 +110,10 @@ impl<'a, T> TimerSelection<'a, T> {
 
     /// The next offset range of the log whose delayed records the caller has to read and pass to `offer`. `None` once no remaining span (offset range with delayed records) sorts before `rank_limit`.
     pub fn next_range(&mut self) -> Option<Range<Offset>> {
-        (_, self.current_span_index) =
-            self.unvisited_spans.pop().filter(|(rank, _)| *rank < self.rank_limit)?;
+        (_, self.current_span_index) = self
+            .unvisited_spans
+            .pop()
+            .filter(|(rank, _)| *rank < self.rank_limit)?;
         // Empty the span. `put_back` rebuilds it from the timers that are not selected.
         let span = std::mem::replace(
             self.timers.spans.get_mut(self.current_span_index)?,
@@ -133,7 +146,12 @@ impl<'a, T> TimerSelection<'a, T> {
         self.memory_bytes += memory_bytes;
         self.candidates.insert(
             rank,
-            Candidate { timer, content, span_index: self.current_span_index, memory_bytes },
+            Candidate {
+                timer,
+                content,
+                span_index: self.current_span_index,
+                memory_bytes,
+            },
         );
         while self.memory_bytes > self.memory_bytes_max
             && self.candidates.len() > 1
@@ -158,18 +176,28 @@ impl<'a, T> TimerSelection<'a, T> {
     /// Each comes with the checkpoint to store with its copy. That checkpoint says that this record and all earlier ones of the selection are done. For delivery (`Fire`) it names the last due time, and for a `Move` the last offset.
     #[must_use]
     pub fn finish(self) -> Vec<SelectedTimer<T>> {
-        let TimerSelection { timers, action, candidates, .. } = self;
+        let TimerSelection {
+            timers,
+            action,
+            candidates,
+            ..
+        } = self;
         // Drop the offset spans whose timers are all selected or done.
         timers.spans.retain(|span| *span != TimerSpan::EMPTY);
         timers.spans.shrink_to(2 * timers.spans.len());
         let with_checkpoint = |Candidate { timer, content, .. }| {
             let checkpoint = match action {
-                TimerAction::Fire(_) => {
-                    TimerCheckpoint { end_offset: timers.scanned_end(), last_key: timer.key }
-                }
+                TimerAction::Fire(_) => TimerCheckpoint {
+                    end_offset: timers.scanned_end(),
+                    last_key: timer.key,
+                },
                 TimerAction::Move(_) => TimerCheckpoint::all_below(timer.offset.next()),
             };
-            SelectedTimer { timer, content, checkpoint }
+            SelectedTimer {
+                timer,
+                content,
+                checkpoint,
+            }
         };
 
         let selected: Vec<SelectedTimer<T>> =

@@ -133,15 +133,23 @@ impl RecordContent {
 
     /// Makes a due record that has an author wait again, instead of being delivered.
     pub fn postpone(&mut self, now: Timestamp) {
-        let Some(postponements) = self.postponements_and_author.first_mut() else { return };
-        let wait_ms = 2_i64.saturating_pow(u32::from(*postponements)).saturating_mul(1_000);
+        let Some(postponements) = self.postponements_and_author.first_mut() else {
+            return;
+        };
+        let wait_ms = 2_i64
+            .saturating_pow(u32::from(*postponements))
+            .saturating_mul(1_000);
         self.postponed_until = Some(now.plus_ms(wait_ms.min(POSTPONED_MS_MAX)));
         *postponements = postponements.saturating_add(1);
     }
 
     /// The label for a copy of the record that stays hidden.
     fn label_with_author(&self, kind: u8, numbers: &[i64]) -> Vec<u8> {
-        [&encode_label(kind, numbers)[..], &self.postponements_and_author].concat()
+        [
+            &encode_label(kind, numbers)[..],
+            &self.postponements_and_author,
+        ]
+        .concat()
     }
 
     /// Copies a record without the headers of these names.
@@ -158,15 +166,22 @@ impl RecordContent {
         /// Capacity for the lengths of key and value, and the number of headers.
         const LENGTH_FIELDS_BYTES: usize = 15;
         let message_id = message_id.map(str::as_bytes);
-        let parts = [record.key, record.value, Some(record.headers.raw()), message_id];
+        let parts = [
+            record.key,
+            record.value,
+            Some(record.headers.raw()),
+            message_id,
+        ];
         let size: usize = parts.into_iter().flatten().map(<[u8]>::len).sum();
         let mut bytes = Vec::with_capacity(size + LENGTH_FIELDS_BYTES + ORIGINAL_ID_HEADER.len());
         put_bytes(&mut bytes, record.key);
         put_bytes(&mut bytes, record.value);
 
-        let headers = record
-            .headers
-            .filter(|(name, _)| removed_headers.iter().all(|removed| removed.as_bytes() != *name));
+        let headers = record.headers.filter(|(name, _)| {
+            removed_headers
+                .iter()
+                .all(|removed| removed.as_bytes() != *name)
+        });
         let headers = headers
             .chain(message_id.map(|message_id| (ORIGINAL_ID_HEADER.as_bytes(), Some(message_id))));
         put_len(&mut bytes, headers.clone().count() + 1);
@@ -211,14 +226,18 @@ fn put_len(out: &mut Vec<u8>, len: usize) {
 }
 
 fn put_bytes(out: &mut Vec<u8>, bytes: Option<&[u8]>) {
-    let Some(bytes) = bytes else { return varint::write_i32(out, -1) };
+    let Some(bytes) = bytes else {
+        return varint::write_i32(out, -1);
+    };
     put_len(out, bytes.len());
     out.extend_from_slice(bytes);
 }
 
 /// Encodes the value of a [`HIDDEN_HEADER`] header: the kind, then the numbers in big-endian order.
 fn encode_label(kind: u8, numbers: &[i64]) -> Vec<u8> {
-    std::iter::once(kind).chain(numbers.iter().flat_map(|number| number.to_be_bytes())).collect()
+    std::iter::once(kind)
+        .chain(numbers.iter().flat_map(|number| number.to_be_bytes()))
+        .collect()
 }
 
 /// The value of the header that hides a newly produced delayed record: its due time and, if it has an author (the user that produced it), a count of postponements and that author.
@@ -234,7 +253,11 @@ pub(super) fn waiting_label(due: Timestamp, author: Option<&[u8]>) -> Vec<u8> {
 
 /// The value of a record's [`HIDDEN_HEADER`] header. `None` if the record is visible.
 fn hidden_label<'a>(record: &Record<'a>) -> Option<&'a [u8]> {
-    record.headers.last().filter(|(name, _)| *name == HIDDEN_HEADER.as_bytes())?.1
+    record
+        .headers
+        .last()
+        .filter(|(name, _)| *name == HIDDEN_HEADER.as_bytes())?
+        .1
 }
 
 /// Whether a batch has hidden records.
@@ -261,7 +284,12 @@ pub(super) fn assemble_batch(
         BatchVisibility::HasHidden => header.attributes.bits() | HAS_HIDDEN_ATTRIBUTE,
     };
     header.attributes = Attributes::from_bits(bits)?;
-    Ok(recompress_section(&Batch { header, bytes: &[] }, header.codec(), None, section)?)
+    Ok(recompress_section(
+        &Batch { header, bytes: &[] },
+        header.codec(),
+        None,
+        section,
+    )?)
 }
 
 /// Iterates over the records in the uncompressed records `section` of a batch, each with its encoded bytes.
@@ -291,10 +319,15 @@ pub fn for_each_hidden_record(
         let (record, bytes) = entry?;
         let offset = batch.header.base_offset.plus(record.offset_delta.into());
         // Estimate the record's part of the compressed batch.
-        let stored_bytes = bytes.len().saturating_mul(batch.bytes.len()).div_ceil(section.len());
-        if let Some(hidden) =
-            parse_hidden_record(record, offset, u32::try_from(stored_bytes).unwrap_or(u32::MAX))
-        {
+        let stored_bytes = bytes
+            .len()
+            .saturating_mul(batch.bytes.len())
+            .div_ceil(section.len());
+        if let Some(hidden) = parse_hidden_record(
+            record,
+            offset,
+            u32::try_from(stored_bytes).unwrap_or(u32::MAX),
+        ) {
             visit(hidden);
         }
     }
@@ -315,11 +348,17 @@ fn parse_hidden_record(
         KIND_WAITING | KIND_MOVED => {
             let due = Timestamp(reader.i64().ok()?);
             // A record that was copied to the end of the log keeps its original offset, which orders records with equal due times.
-            let original_offset =
-                if kind == KIND_MOVED { Offset(reader.i64().ok()?) } else { offset };
+            let original_offset = if kind == KIND_MOVED {
+                Offset(reader.i64().ok()?)
+            } else {
+                offset
+            };
             Some(HiddenRecord::Waiting(
                 DelayTimer {
-                    key: FiringKey { due_time: due, original_offset },
+                    key: FiringKey {
+                        due_time: due,
+                        original_offset,
+                    },
                     offset,
                     bytes: stored_bytes,
                 },
@@ -332,7 +371,10 @@ fn parse_hidden_record(
             .filter(|checkpoint| checkpoint.end_offset <= offset)
             .map(HiddenRecord::Checkpoint),
         KIND_SNAPSHOT => Some(HiddenRecord::Snapshot(record.value?, offset)),
-        _ => Some(HiddenRecord::Change(parse_pending_change(kind, &mut reader)?, offset)),
+        _ => Some(HiddenRecord::Change(
+            parse_pending_change(kind, &mut reader)?,
+            offset,
+        )),
     }
 }
 
@@ -340,14 +382,21 @@ fn parse_hidden_record(
 fn parse_pending_change(kind: u8, reader: &mut Reader<'_>) -> Option<PendingMessageChange> {
     match kind {
         KIND_HALF => Some(PendingMessageChange::Half(Timestamp(reader.i64().ok()?))),
-        KIND_CHECKED => FiringKey::decode(reader).ok().map(PendingMessageChange::Checked),
-        KIND_RECALLED => FiringKey::decode(reader).ok().map(PendingMessageChange::Recalled),
+        KIND_CHECKED => FiringKey::decode(reader)
+            .ok()
+            .map(PendingMessageChange::Checked),
+        KIND_RECALLED => FiringKey::decode(reader)
+            .ok()
+            .map(PendingMessageChange::Recalled),
         KIND_ENDED => {
             let half_offset = Offset(reader.i64().ok()?);
             let outcome_code = reader.i64().ok()?;
-            let mut outcomes =
-                [HalfOutcome::Committed, HalfOutcome::RolledBack, HalfOutcome::DeadLettered]
-                    .into_iter();
+            let mut outcomes = [
+                HalfOutcome::Committed,
+                HalfOutcome::RolledBack,
+                HalfOutcome::DeadLettered,
+            ]
+            .into_iter();
             Some(PendingMessageChange::Ended(
                 half_offset,
                 outcomes.find(|outcome| *outcome as i64 == outcome_code)?,
@@ -387,7 +436,10 @@ pub fn build_change_batch(
 
     let mut section = Vec::new();
     let mut last_offset_delta = 0;
-    match (change, record.map(|record| RecordContent::without_headers(record, &[HIDDEN_HEADER]))) {
+    match (
+        change,
+        record.map(|record| RecordContent::without_headers(record, &[HIDDEN_HEADER])),
+    ) {
         (_, None) => section = encode_hidden_record(&label, None),
         (PendingMessageChange::Half(_), Some(content)) => {
             content.write_with_header(&mut section, 0, 0, HIDDEN_HEADER, &label);
@@ -444,7 +496,10 @@ pub fn filter_records(
     }
 
     if record_count > 0 {
-        let header = BatchHeader { record_count, ..batch.header };
+        let header = BatchHeader {
+            record_count,
+            ..batch.header
+        };
         visible = assemble_batch(header, &visible, BatchVisibility::AllVisible)?;
     }
     Ok((visible, section.len()))
@@ -452,7 +507,10 @@ pub fn filter_records(
 
 /// Builds a batch that moves a consumer past a batch whose records are all hidden from it, such as delayed records. It is a commit marker at the hidden batch's last offset, from a producer that does not exist. An empty batch would not do, because several clients fail on a response without any record.
 pub fn build_placeholder_batch(hidden_header: &BatchHeader) -> Result<Vec<u8>, BatchRewriteError> {
-    let marker = EndTxnMarker { committed: true, coordinator_epoch: 0 };
+    let marker = EndTxnMarker {
+        committed: true,
+        coordinator_epoch: 0,
+    };
     let unused_producer_id = ProducerId(i64::MAX);
     let time = hidden_header.max_timestamp;
     let bytes = BatchBuilder::end_txn(marker, unused_producer_id, ProducerEpoch(0), time)?;
@@ -460,7 +518,11 @@ pub fn build_placeholder_batch(hidden_header: &BatchHeader) -> Result<Vec<u8>, B
     let base_offset = hidden_header.last_offset();
     let leader_epoch = hidden_header.leader_epoch;
     assemble_batch(
-        BatchHeader { base_offset, leader_epoch, ..batch.header },
+        BatchHeader {
+            base_offset,
+            leader_epoch,
+            ..batch.header
+        },
         batch.record_section(),
         BatchVisibility::AllVisible,
     )
@@ -491,30 +553,41 @@ pub fn build_next_batch(
         None,
     );
     section.reserve(
-        records.iter().map(|selected| selected.content.bytes.len() + RECORD_OVERHEAD_MAX).sum(),
+        records
+            .iter()
+            .map(|selected| selected.content.bytes.len() + RECORD_OVERHEAD_MAX)
+            .sum(),
     );
     let mut last_offset_delta = 0;
     // A record whose delivery was cancelled has no content, and gets no copy.
-    for SelectedTimer { timer, content, .. } in
-        records.iter().filter(|selected| !selected.content.bytes.is_empty())
+    for SelectedTimer { timer, content, .. } in records
+        .iter()
+        .filter(|selected| !selected.content.bytes.is_empty())
     {
-        let FiringKey { due_time: due, original_offset } = timer.key;
+        let FiringKey {
+            due_time: due,
+            original_offset,
+        } = timer.key;
         let (name, value) = match (action, content.postponed_until) {
             (TimerAction::Fire(_), None) => (DELIVER_AT, due.to_string().into_bytes()),
-            (TimerAction::Fire(_), Some(until)) => {
-                (HIDDEN_HEADER, content.label_with_author(KIND_WAITING, &[until.0]))
-            }
-            (TimerAction::Move(_), _) => {
-                (HIDDEN_HEADER, content.label_with_author(KIND_MOVED, &[due.0, original_offset.0]))
-            }
+            (TimerAction::Fire(_), Some(until)) => (
+                HIDDEN_HEADER,
+                content.label_with_author(KIND_WAITING, &[until.0]),
+            ),
+            (TimerAction::Move(_), _) => (
+                HIDDEN_HEADER,
+                content.label_with_author(KIND_MOVED, &[due.0, original_offset.0]),
+            ),
         };
         last_offset_delta += 1;
         content.write_with_header(&mut section, 0, last_offset_delta, name, &value);
     }
 
     // Compress the batch if any of the originals was compressed.
-    let codec =
-        records.iter().map(|selected| selected.content.codec).find(|codec| *codec != Codec::None);
+    let codec = records
+        .iter()
+        .map(|selected| selected.content.codec)
+        .find(|codec| *codec != Codec::None);
     Some(assemble_batch(
         broker_batch_header(codec.unwrap_or(Codec::None), last_offset_delta, now),
         &section,
@@ -527,9 +600,15 @@ pub fn build_checkpoint_batch(
     checkpoint: TimerCheckpoint,
     now: Timestamp,
 ) -> Result<Vec<u8>, BatchRewriteError> {
-    let section =
-        encode_hidden_record(&encode_label(KIND_CHECKPOINT, &checkpoint.to_fields()), None);
-    assemble_batch(broker_batch_header(Codec::None, 0, now), &section, BatchVisibility::HasHidden)
+    let section = encode_hidden_record(
+        &encode_label(KIND_CHECKPOINT, &checkpoint.to_fields()),
+        None,
+    );
+    assemble_batch(
+        broker_batch_header(Codec::None, 0, now),
+        &section,
+        BatchVisibility::HasHidden,
+    )
 }
 
 /// Builds a batch with a snapshot of the timers.
@@ -538,13 +617,23 @@ pub fn build_snapshot_batch(
     now: Timestamp,
 ) -> Result<Vec<u8>, BatchRewriteError> {
     let section = encode_hidden_record(&[KIND_SNAPSHOT], Some(&timers.snapshot()));
-    assemble_batch(broker_batch_header(Codec::Lz4, 0, now), &section, BatchVisibility::HasHidden)
+    assemble_batch(
+        broker_batch_header(Codec::Lz4, 0, now),
+        &section,
+        BatchVisibility::HasHidden,
+    )
 }
 
 /// A section with one hidden record of the broker.
 fn encode_hidden_record(label: &[u8], value: Option<&[u8]>) -> Vec<u8> {
     let mut section = Vec::new();
-    let content = RecordContent::without_headers(&Record { value, ..Record::default() }, &[]);
+    let content = RecordContent::without_headers(
+        &Record {
+            value,
+            ..Record::default()
+        },
+        &[],
+    );
     content.write_with_header(&mut section, 0, 0, HIDDEN_HEADER, label);
     section
 }

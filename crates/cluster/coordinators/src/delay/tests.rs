@@ -30,9 +30,11 @@ impl World {
 
     fn stored(&self) -> Vec<DelayTimer> {
         let timer = |(offset, entry): (i64, &Entry)| match *entry {
-            Entry::Timer(key) if offset >= self.start => {
-                Some(DelayTimer { key, offset: Offset(offset), bytes: 1 })
-            }
+            Entry::Timer(key) if offset >= self.start => Some(DelayTimer {
+                key,
+                offset: Offset(offset),
+                bytes: 1,
+            }),
             _ => None,
         };
         (0..).zip(&self.log).filter_map(timer).collect()
@@ -49,13 +51,16 @@ impl World {
                 }
             }
         }
-        self.timers.apply_checkpoint(TimerCheckpoint::all_below(Offset(self.start)));
+        self.timers
+            .apply_checkpoint(TimerCheckpoint::all_below(Offset(self.start)));
     }
 
     /// Runs a round. The leader dies if it has more than `appends` timers to append.
     fn round(&mut self, purpose: TimerAction, budget: usize, appends: usize) {
         let stored = self.stored();
-        stored.iter().for_each(|timer| self.timers.add(*timer, timer.offset));
+        stored
+            .iter()
+            .for_each(|timer| self.timers.add(*timer, timer.offset));
         self.timers.advance_scanned_end(self.end());
         assert!(self.timers.spans.len() <= SPANS_MAX);
 
@@ -68,10 +73,18 @@ impl World {
 
         let taken = round.finish();
         if let TimerAction::Fire(now) = purpose {
-            assert_eq!(taken.is_empty(), self.waiting.first().is_none_or(|key| key.due_time > now));
+            assert_eq!(
+                taken.is_empty(),
+                self.waiting.first().is_none_or(|key| key.due_time > now)
+            );
         }
 
-        for SelectedTimer { timer, checkpoint: mark, .. } in taken.iter().take(appends) {
+        for SelectedTimer {
+            timer,
+            checkpoint: mark,
+            ..
+        } in taken.iter().take(appends)
+        {
             self.log.push(Entry::Mark(*mark));
             match purpose {
                 TimerAction::Fire(now) => {
@@ -119,7 +132,10 @@ const NOW: Timestamp = Timestamp(1_000_000);
 
 /// A batch whose second record has these headers.
 fn produced(codec: Codec, headers: &[(&str, &str)]) -> Vec<u8> {
-    let headers: Vec<_> = headers.iter().map(|(name, it)| (*name, Some(it.as_bytes()))).collect();
+    let headers: Vec<_> = headers
+        .iter()
+        .map(|(name, it)| (*name, Some(it.as_bytes())))
+        .collect();
     let mut batch = BatchBuilder::new(codec);
     batch.push(NOW, None, Some(b"before"), &[]);
     batch.push(NOW, Some(b"key"), None, &headers);
@@ -140,10 +156,17 @@ fn seen(stored: &[u8]) -> Vec<String> {
     let text = |bytes: Option<&[u8]>| String::from_utf8_lossy(bytes.unwrap_or(b"-")).into_owned();
     let show = |it: records::Record<'_>| {
         let mut words = vec![it.offset_delta.to_string(), text(it.key), text(it.value)];
-        words.extend(it.headers.map(|(name, value)| text(Some(name)) + "=" + &text(value)));
+        words.extend(
+            it.headers
+                .map(|(name, value)| text(Some(name)) + "=" + &text(value)),
+        );
         words.join(" ")
     };
-    batch.records(&section).map(Result::unwrap).map(show).collect()
+    batch
+        .records(&section)
+        .map(Result::unwrap)
+        .map(show)
+        .collect()
 }
 
 fn copy(stored: &[u8], purpose: TimerAction) -> Vec<u8> {
@@ -165,14 +188,27 @@ fn copy_at(stored: &[u8], purpose: TimerAction, now: Timestamp) -> Vec<u8> {
         }
     })
     .unwrap();
-    build_next_batch(&mut taken.as_slice(), purpose, now).unwrap().unwrap()
+    build_next_batch(&mut taken.as_slice(), purpose, now)
+        .unwrap()
+        .unwrap()
 }
 
 #[test]
 fn a_record_is_hidden_until_it_is_delivered_with_every_codec() {
-    for codec in [Codec::None, Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd] {
-        let sent = produced(codec, &[(DELIVER_AT, "7"), (DELIVER_AFTER, "5"), ("own", "x")]);
-        let stored = hide_delayed_records(&sent, NOW, 1 << 20, None).unwrap().unwrap();
+    for codec in [
+        Codec::None,
+        Codec::Gzip,
+        Codec::Snappy,
+        Codec::Lz4,
+        Codec::Zstd,
+    ] {
+        let sent = produced(
+            codec,
+            &[(DELIVER_AT, "7"), (DELIVER_AFTER, "5"), ("own", "x")],
+        );
+        let stored = hide_delayed_records(&sent, NOW, 1 << 20, None)
+            .unwrap()
+            .unwrap();
         assert_eq!(seen(&stored), ["0 - before", "2 - after"]);
         let moved = copy(&stored, TimerAction::Move(Offset::MAX));
         assert!(seen(&moved).is_empty());
@@ -190,20 +226,33 @@ fn a_record_is_hidden_until_it_is_delivered_with_every_codec() {
 /// The id of the first record that a consumer sees.
 fn id_in(delivered: &[u8]) -> String {
     let seen = seen(delivered);
-    let id = seen[0].split(' ').find_map(|word| word.strip_prefix("walser-id="));
-    id.expect("the delivered record has no stored id").to_owned()
+    let id = seen[0]
+        .split(' ')
+        .find_map(|word| word.strip_prefix("walser-id="));
+    id.expect("the delivered record has no stored id")
+        .to_owned()
 }
 
 #[test]
 fn a_delayed_record_keeps_its_id_whenever_and_wherever_it_is_delivered() {
     let sent = produced(Codec::None, &[(DELIVER_AFTER, "5")]);
-    let stored = hide_delayed_records(&sent, NOW, 1 << 20, None).unwrap().unwrap();
+    let stored = hide_delayed_records(&sent, NOW, 1 << 20, None)
+        .unwrap()
+        .unwrap();
     let later = NOW.plus_ms(60_000);
     let moved = copy_at(&stored, TimerAction::Move(Offset::MAX), later);
 
     let id = id_in(&copy(&stored, TimerAction::Fire(NOW)));
-    assert_eq!(id_in(&copy_at(&stored, TimerAction::Fire(later), later)), id, "after a recovery");
-    assert_eq!(id_in(&copy_at(&moved, TimerAction::Fire(later), later)), id, "after a move");
+    assert_eq!(
+        id_in(&copy_at(&stored, TimerAction::Fire(later), later)),
+        id,
+        "after a recovery"
+    );
+    assert_eq!(
+        id_in(&copy_at(&moved, TimerAction::Fire(later), later)),
+        id,
+        "after a move"
+    );
 }
 
 #[test]
@@ -215,7 +264,10 @@ fn a_delivered_record_that_is_scheduled_again_is_a_new_message() {
         id_in(&copy(&stored, TimerAction::Fire(NOW)))
     };
     let id = ("walser-id", "first");
-    assert_ne!(delivered_id(&[id, (DELIVER_AT, "7"), (DELIVER_AFTER, "5")]), "first");
+    assert_ne!(
+        delivered_id(&[id, (DELIVER_AT, "7"), (DELIVER_AFTER, "5")]),
+        "first"
+    );
     assert_eq!(delivered_id(&[id, (DELIVER_AFTER, "5")]), "first");
     assert_eq!(delivered_id(&[id, (DELIVER_AT, "2000000")]), "first");
 }
@@ -236,12 +288,21 @@ fn a_waiting_record_keeps_its_author_and_no_consumer_sees_it() {
         found.unwrap()
     };
 
-    let sent =
-        produced(Codec::Lz4, &[(DELIVER_AFTER, "5"), (records::stamps::AUTHOR_HEADER, "eve")]);
-    let of_batch = hide_delayed_records(&sent, NOW, 1 << 20, Some(b"ada")).unwrap().unwrap();
+    let sent = produced(
+        Codec::Lz4,
+        &[
+            (DELIVER_AFTER, "5"),
+            (records::stamps::AUTHOR_HEADER, "eve"),
+        ],
+    );
+    let of_batch = hide_delayed_records(&sent, NOW, 1 << 20, Some(b"ada"))
+        .unwrap()
+        .unwrap();
     assert_eq!(content_of(&of_batch).1.author(), Some(&b"ada"[..]));
 
-    let mut stored = hide_delayed_records(&sent, NOW, 1 << 20, None).unwrap().unwrap();
+    let mut stored = hide_delayed_records(&sent, NOW, 1 << 20, None)
+        .unwrap()
+        .unwrap();
     for wait_ms in [1_000, 2_000] {
         let (timer, mut content) = content_of(&copy(&stored, TimerAction::Move(Offset::MAX)));
         assert_eq!(content.author(), Some(&b"eve"[..]));
@@ -251,18 +312,26 @@ fn a_waiting_record_keeps_its_author_and_no_consumer_sees_it() {
             content,
             checkpoint: TimerCheckpoint::all_below(Offset::ZERO),
         }];
-        stored =
-            build_next_batch(&mut taken.as_slice(), TimerAction::Fire(NOW), NOW).unwrap().unwrap();
+        stored = build_next_batch(&mut taken.as_slice(), TimerAction::Fire(NOW), NOW)
+            .unwrap()
+            .unwrap();
         assert!(seen(&stored).is_empty());
         assert_eq!(content_of(&stored).0.key.due_time, NOW.plus_ms(wait_ms));
     }
     let delivered = copy(&stored, TimerAction::Fire(NOW));
     let id = id_in(&delivered);
-    assert_eq!(seen(&delivered), [format!("1 key - walser-id={id} walser-deliver-at=1002000")]);
+    assert_eq!(
+        seen(&delivered),
+        [format!("1 key - walser-id={id} walser-deliver-at=1002000")]
+    );
 
-    let due_already =
-        produced(Codec::None, &[(records::stamps::AUTHOR_HEADER, "eve"), (DELIVER_AT, "7")]);
-    let stored = hide_delayed_records(&due_already, NOW, 1 << 20, None).unwrap().unwrap();
+    let due_already = produced(
+        Codec::None,
+        &[(records::stamps::AUTHOR_HEADER, "eve"), (DELIVER_AT, "7")],
+    );
+    let stored = hide_delayed_records(&due_already, NOW, 1 << 20, None)
+        .unwrap()
+        .unwrap();
     assert_eq!(seen(&stored)[1], "1 key - walser-deliver-at=7");
 }
 
@@ -271,8 +340,17 @@ fn headers_are_checked() {
     let check = |headers: &[(&str, &str)], expected: Result<bool, DelayError>| {
         let sent = produced(Codec::None, headers);
         let held = hide_delayed_records(&sent, NOW, 1 << 20, None);
-        assert!(held.iter().flatten().all(|stored| stored.len() <= sent.len()), "the batch grew");
-        assert_eq!(held.map(|it| it.is_some()), expected.map_err(|it| (1, it)), "{headers:?}");
+        assert!(
+            held.iter()
+                .flatten()
+                .all(|stored| stored.len() <= sent.len()),
+            "the batch grew"
+        );
+        assert_eq!(
+            held.map(|it| it.is_some()),
+            expected.map_err(|it| (1, it)),
+            "{headers:?}"
+        );
     };
 
     check(&[], Ok(false));
@@ -281,19 +359,30 @@ fn headers_are_checked() {
     check(&[(DELIVER_AT, "1000000")], Ok(false));
     check(&[(DELIVER_AT, "1000001")], Ok(true));
     check(&[(DELIVER_AFTER, &DELAY_MS_MAX.to_string())], Ok(true));
-    check(&[(DELIVER_AFTER, &i64::MAX.to_string())], Err(DelayError::TooFar(DELIVER_AFTER)));
+    check(
+        &[(DELIVER_AFTER, &i64::MAX.to_string())],
+        Err(DelayError::TooFar(DELIVER_AFTER)),
+    );
     for bad in ["", "-1", "1.5", "5s", "\0\0\0\0\0\0\0\x05"] {
-        check(&[(DELIVER_AT, bad)], Err(DelayError::NotANumber(DELIVER_AT)));
+        check(
+            &[(DELIVER_AT, bad)],
+            Err(DelayError::NotANumber(DELIVER_AT)),
+        );
     }
 
-    check(&[(DELIVER_AFTER, "1"), (DELIVER_AT, "2000000")], Err(DelayError::Ambiguous));
+    check(
+        &[(DELIVER_AFTER, "1"), (DELIVER_AT, "2000000")],
+        Err(DelayError::Ambiguous),
+    );
     check(&[("walser-held", "x")], Err(DelayError::Reserved));
 }
 
 #[test]
 fn damage_does_not_get_a_new_checksum() {
     let mut sent = produced(Codec::None, &[(DELIVER_AFTER, "5")]);
-    let mut stored = hide_delayed_records(&sent, NOW, 1 << 20, None).unwrap().unwrap();
+    let mut stored = hide_delayed_records(&sent, NOW, 1 << 20, None)
+        .unwrap()
+        .unwrap();
     for bytes in [&mut sent, &mut stored] {
         *bytes.iter_mut().nth_back(2).unwrap() ^= 1;
     }
@@ -303,14 +392,35 @@ fn damage_does_not_get_a_new_checksum() {
 
 #[test]
 fn half_records_and_recalls_survive_in_notes_and_snapshots() {
-    let key = |due, origin| FiringKey { due_time: Timestamp(due), original_offset: Offset(origin) };
-    let record = records::Record { value: Some(b"paid"), ..records::Record::default() };
+    let key = |due, origin| FiringKey {
+        due_time: Timestamp(due),
+        original_offset: Offset(origin),
+    };
+    let record = records::Record {
+        value: Some(b"paid"),
+        ..records::Record::default()
+    };
     let mut timers = DelayTimers::default();
-    timers.add(DelayTimer { key: key(70, 0), offset: Offset(0), bytes: 1 }, Offset(0));
+    timers.add(
+        DelayTimer {
+            key: key(70, 0),
+            offset: Offset(0),
+            bytes: 1,
+        },
+        Offset(0),
+    );
 
     let notes = [
-        (PendingMessageChange::Half(Timestamp(6)), Some(&record), vec![]),
-        (PendingMessageChange::Half(Timestamp(7)), Some(&record), vec![]),
+        (
+            PendingMessageChange::Half(Timestamp(6)),
+            Some(&record),
+            vec![],
+        ),
+        (
+            PendingMessageChange::Half(Timestamp(7)),
+            Some(&record),
+            vec![],
+        ),
         (PendingMessageChange::Checked(key(37, 2)), None, vec![]),
         (PendingMessageChange::Recalled(key(70, 0)), None, vec![]),
         (
@@ -340,7 +450,13 @@ fn half_records_and_recalls_survive_in_notes_and_snapshots() {
         (pending.oldest_half_offset(), pending.next_check()),
         (Some(Offset(2)), Some(key(37, 2)))
     );
-    assert_eq!((pending.check_count(Offset(2)), pending.is_recalled(key(70, 0))), (Some(1), true));
+    assert_eq!(
+        (
+            pending.check_count(Offset(2)),
+            pending.is_recalled(key(70, 0))
+        ),
+        (Some(1), true)
+    );
 
     timers.apply_checkpoint(TimerCheckpoint::all_below(Offset(1)));
     timers.forget_recalls();
@@ -376,7 +492,10 @@ fn one_owner_leaves_half_records_and_recalls_for_others() {
 
         // A new leader has the same without owners.
         let mut next = PendingMessages::default();
-        (0..).map(Offset).take(taken).for_each(|at| next.apply(note(at), at));
+        (0..)
+            .map(Offset)
+            .take(taken)
+            .for_each(|at| next.apply(note(at), at));
         assert!(fill(&mut next, "greedy") <= 128);
         assert!(fill(&mut next, "other") > max / 12);
 

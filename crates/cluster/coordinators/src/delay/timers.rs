@@ -67,7 +67,10 @@ impl TimerCheckpoint {
     /// All timers below an offset are done, because they were moved or deleted.
     #[must_use]
     pub fn all_below(below: Offset) -> TimerCheckpoint {
-        TimerCheckpoint { end_offset: below, last_key: FiringKey::MAX }
+        TimerCheckpoint {
+            end_offset: below,
+            last_key: FiringKey::MAX,
+        }
     }
 
     fn covers(self, other: TimerCheckpoint) -> bool {
@@ -75,7 +78,11 @@ impl TimerCheckpoint {
     }
 
     pub(super) fn to_fields(self) -> [i64; 3] {
-        [self.end_offset.0, self.last_key.due_time.0, self.last_key.original_offset.0]
+        [
+            self.end_offset.0,
+            self.last_key.due_time.0,
+            self.last_key.original_offset.0,
+        ]
     }
 
     pub(super) fn decode(reader: &mut Reader<'_>) -> Result<TimerCheckpoint, MalformedRecord> {
@@ -115,8 +122,10 @@ impl TimerSpan {
         self.end = self.end.max(other.end);
         self.earliest_key = self.earliest_key.min(other.earliest_key);
         self.bytes = self.bytes.saturating_add(other.bytes);
-        self.timer_count =
-            self.timer_count.zip(other.timer_count).map(|(count, other)| count + other);
+        self.timer_count = self
+            .timer_count
+            .zip(other.timer_count)
+            .map(|(count, other)| count + other);
     }
 
     fn decode(reader: &mut Reader<'_>) -> Result<TimerSpan, MalformedRecord> {
@@ -124,7 +133,13 @@ impl TimerSpan {
         let end = Offset(reader.i64()?);
         let first = FiringKey::decode(reader)?;
         let bytes = reader.i64()?.cast_unsigned();
-        Ok(TimerSpan { start, end, earliest_key: first, bytes, timer_count: None })
+        Ok(TimerSpan {
+            start,
+            end,
+            earliest_key: first,
+            bytes,
+            timer_count: None,
+        })
     }
 }
 
@@ -144,7 +159,11 @@ impl DelayTimers {
         }
 
         self.scanned_end = timer.offset.next();
-        if self.spans.last().is_none_or(|last_span| last_span.end <= batch_base_offset) {
+        if self
+            .spans
+            .last()
+            .is_none_or(|last_span| last_span.end <= batch_base_offset)
+        {
             if self.spans.len() >= SPANS_MAX {
                 self.merge_adjacent_spans();
             }
@@ -163,11 +182,16 @@ impl DelayTimers {
 
     /// Applies a checkpoint, which says that the delayed records below an offset and up to a due time are done. One checkpoint covers another if it includes all of its records. Only those that no other covers are kept.
     pub fn apply_checkpoint(&mut self, checkpoint: TimerCheckpoint) {
-        if self.checkpoints.iter().any(|applied| applied.covers(checkpoint)) {
+        if self
+            .checkpoints
+            .iter()
+            .any(|applied| applied.covers(checkpoint))
+        {
             return;
         }
 
-        self.checkpoints.retain(|applied| !checkpoint.covers(*applied));
+        self.checkpoints
+            .retain(|applied| !checkpoint.covers(*applied));
         self.checkpoints.push(checkpoint);
         // Every timer below the offset is done, whatever its due time. So no span (offset range with waiting timers) is needed there.
         if checkpoint.last_key == FiringKey::MAX {
@@ -221,13 +245,18 @@ impl DelayTimers {
     /// No timer is due before this time.
     #[must_use]
     pub fn next_due(&self) -> Option<Timestamp> {
-        self.spans.iter().map(|span| span.earliest_key.due_time).min()
+        self.spans
+            .iter()
+            .map(|span| span.earliest_key.due_time)
+            .min()
     }
 
     /// No timer waits below this offset.
     #[must_use]
     pub fn first_waiting_offset(&self) -> Offset {
-        self.spans.first().map_or(self.scanned_end, |span| span.start)
+        self.spans
+            .first()
+            .map_or(self.scanned_end, |span| span.start)
     }
 
     /// About how many bytes wait below an offset.
@@ -243,7 +272,13 @@ impl DelayTimers {
         mut read_timers: impl FnMut(Range<Offset>, &mut dyn FnMut(DelayTimer)) -> Result<(), E>,
     ) -> Result<i64, E> {
         for index in 0..self.spans.len() {
-            if let TimerSpan { start, end, timer_count: None, .. } = self.spans[index] {
+            if let TimerSpan {
+                start,
+                end,
+                timer_count: None,
+                ..
+            } = self.spans[index]
+            {
                 let mut count = 0;
                 read_timers(start..end, &mut |timer| {
                     if !self.is_done(timer) {
@@ -283,10 +318,24 @@ impl DelayTimers {
     #[must_use]
     pub fn snapshot(&self) -> Vec<u8> {
         let count = |len: usize| i64::try_from(len).unwrap_or(i64::MAX);
-        let mut fields =
-            vec![self.scanned_end.0, count(self.checkpoints.len()), count(self.spans.len())];
-        fields.extend(self.checkpoints.iter().flat_map(|checkpoint| checkpoint.to_fields()));
-        for TimerSpan { start, end, earliest_key, bytes, .. } in &self.spans {
+        let mut fields = vec![
+            self.scanned_end.0,
+            count(self.checkpoints.len()),
+            count(self.spans.len()),
+        ];
+        fields.extend(
+            self.checkpoints
+                .iter()
+                .flat_map(|checkpoint| checkpoint.to_fields()),
+        );
+        for TimerSpan {
+            start,
+            end,
+            earliest_key,
+            bytes,
+            ..
+        } in &self.spans
+        {
             fields.extend([
                 start.0,
                 end.0,
@@ -307,12 +356,18 @@ impl DelayTimers {
         let mut reader = Reader::new(snapshot);
         let scanned_end = Some(Offset(reader.i64().ok()?))
             .filter(|scanned_end| *scanned_end <= snapshot_offset)?;
-        let mut read_count =
-            |max| usize::try_from(reader.i64().ok()?).ok().filter(|len| *len <= max);
+        let mut read_count = |max| {
+            usize::try_from(reader.i64().ok()?)
+                .ok()
+                .filter(|len| *len <= max)
+        };
         // `MARKS_MAX` is the limit on checkpoints.
         let checkpoint_count = read_count(MARKS_MAX)?;
         let span_count = read_count(SPANS_MAX)?;
-        let mut timers = DelayTimers { scanned_end, ..DelayTimers::default() };
+        let mut timers = DelayTimers {
+            scanned_end,
+            ..DelayTimers::default()
+        };
         for _ in 0..checkpoint_count {
             timers.checkpoints.push(
                 TimerCheckpoint::decode(&mut reader)
@@ -326,7 +381,9 @@ impl DelayTimers {
             let is_in_order = |span: &TimerSpan| {
                 previous_end <= span.start && span.start < span.end && span.end <= scanned_end
             };
-            timers.spans.push(TimerSpan::decode(&mut reader).ok().filter(is_in_order)?);
+            timers
+                .spans
+                .push(TimerSpan::decode(&mut reader).ok().filter(is_in_order)?);
         }
 
         timers.pending = PendingMessages::decode(&mut reader, snapshot_offset)?;
@@ -335,6 +392,9 @@ impl DelayTimers {
 
     /// Applies all checkpoints of `other`.
     pub fn copy_checkpoints_from(&mut self, other: &DelayTimers) {
-        other.checkpoints.iter().for_each(|checkpoint| self.apply_checkpoint(*checkpoint));
+        other
+            .checkpoints
+            .iter()
+            .for_each(|checkpoint| self.apply_checkpoint(*checkpoint));
     }
 }

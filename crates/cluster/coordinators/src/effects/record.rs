@@ -11,5 +11,8 @@ pub struct CoordinatorRecord {
 
 /// The size of keys and values, without the framing of a batch.
 pub(crate) fn records_size(records: &[CoordinatorRecord]) -> usize {
-    records.iter().map(|record| record.key.len() + record.value.as_ref().map_or(0, Vec::len)).sum()
+    records
+        .iter()
+        .map(|record| record.key.len() + record.value.as_ref().map_or(0, Vec::len))
+        .sum()
 }

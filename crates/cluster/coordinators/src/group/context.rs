@@ -41,9 +41,10 @@ impl Context<'_> {
     ) {
         let due = self.deadline_after(timeout);
         let id = &member.id;
-        self.timers.arm(&mut member.session_timer, due, || TimerKey::Session {
-            group: Arc::clone(group),
-            member: Arc::clone(id),
-        });
+        self.timers
+            .arm(&mut member.session_timer, due, || TimerKey::Session {
+                group: Arc::clone(group),
+                member: Arc::clone(id),
+            });
     }
 }

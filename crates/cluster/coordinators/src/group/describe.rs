@@ -22,7 +22,11 @@ impl Group {
             instance_id: member.instance_id.clone(),
             client_id: Arc::clone(&member.client_id),
             client_host: Arc::clone(&member.client_host),
-            metadata: if is_stable { member.metadata(protocol) } else { Arc::clone(&empty) },
+            metadata: if is_stable {
+                member.metadata(protocol)
+            } else {
+                Arc::clone(&empty)
+            },
             assignment: Arc::clone(&member.assignment),
         });
 
@@ -31,7 +35,11 @@ impl Group {
             error: None,
             state: self.state,
             protocol_type: self.protocol_type.clone(),
-            protocol_name: if is_stable { self.protocol_name.clone() } else { None },
+            protocol_name: if is_stable {
+                self.protocol_name.clone()
+            } else {
+                None
+            },
             members: members.collect(),
         }
     }
@@ -55,9 +63,15 @@ impl Group {
 
         if let Some(managed) = &self.managed {
             let listed = managed.to_listed_group();
-            let observer_count =
-                if managed.group_type == GroupType::Share { rocketmq_count } else { 0 };
-            return ListedGroup { members: listed.members + observer_count, ..listed };
+            let observer_count = if managed.group_type == GroupType::Share {
+                rocketmq_count
+            } else {
+                0
+            };
+            return ListedGroup {
+                members: listed.members + observer_count,
+                ..listed
+            };
         }
 
         ListedGroup {
@@ -80,7 +94,10 @@ impl Group {
                     .collect(),
                 (None, Some(managed)) => managed.subscribed_names().collect(),
                 (None, None) => {
-                    let members = self.members.values().filter(|_| self.uses_consumer_protocol());
+                    let members = self
+                        .members
+                        .values()
+                        .filter(|_| self.uses_consumer_protocol());
                     let topics = members.filter_map(|member| {
                         subscribed_topics(&member.protocols.first()?.metadata).ok()
                     });
@@ -89,11 +106,17 @@ impl Group {
             };
 
         let topics = BTreeSet::from_iter(topic_sets.iter().flatten());
-        let is_share =
-            self.managed.as_ref().is_some_and(|managed| managed.group_type == GroupType::Share);
+        let is_share = self
+            .managed
+            .as_ref()
+            .is_some_and(|managed| managed.group_type == GroupType::Share);
         let member_list = self.rocketmq_members.as_deref();
         let has_observers = member_list.is_some_and(|list| list.observers().next().is_some());
-        let role = if is_share { MemberRole::Observer } else { MemberRole::Regular };
+        let role = if is_share {
+            MemberRole::Observer
+        } else {
+            MemberRole::Regular
+        };
         let filters = BTreeSet::from_iter(
             member_list
                 .into_iter()

@@ -70,7 +70,9 @@ impl Group {
     /// Whether the member may join under `group.max.size`: it is counted already, or the group is not full.
     fn has_capacity_for_member(&self, context: &Context<'_>, member_id: &str) -> bool {
         let member = self.members.get(member_id);
-        let size_max = usize::try_from(context.config.group_size_max).unwrap_or(usize::MAX).max(1);
+        let size_max = usize::try_from(context.config.group_size_max)
+            .unwrap_or(usize::MAX)
+            .max(1);
         match self.state {
             // If the limit was lowered, the last members to rejoin find the group full.
             GroupState::PreparingRebalance => {
@@ -125,8 +127,9 @@ impl Group {
         }
 
         let mut timer = Timer::default();
-        let due =
-            context.deadline_after(crate::group::member::duration_ms(request.session_timeout_ms));
+        let due = context.deadline_after(crate::group::member::duration_ms(
+            request.session_timeout_ms,
+        ));
         context.timers.arm(&mut timer, due, || TimerKey::Session {
             group: Arc::clone(&self.id),
             member: Arc::clone(&member_id),
@@ -142,7 +145,9 @@ impl Group {
         token: RequestToken,
         request: JoinRequest,
     ) {
-        if let Some((member_id, _)) = self.pending_members.get_key_value(request.member_id.as_str())
+        if let Some((member_id, _)) = self
+            .pending_members
+            .get_key_value(request.member_id.as_str())
         {
             if request.instance_id.is_some() {
                 // Only dynamic members are pending.
@@ -171,8 +176,11 @@ impl Group {
         match self.state {
             // The reply to its join may have been lost: send it again.
             GroupState::CompletingRebalance if has_same_protocols => {
-                let members =
-                    if self.is_leader(member_id) { self.members_for_leader() } else { Vec::new() };
+                let members = if self.is_leader(member_id) {
+                    self.members_for_leader()
+                } else {
+                    Vec::new()
+                };
                 self.reply_with_current_generation(context, token, member_id, members);
             }
             GroupState::Stable if has_same_protocols && !self.is_leader(member_id) => {
@@ -223,14 +231,20 @@ impl Group {
             waiting_sync: None,
             session_timer: Timer::default(),
         };
-        context.arm_session_timer(&self.id, &mut member, context.config.new_member_join_timeout);
+        context.arm_session_timer(
+            &self.id,
+            &mut member,
+            context.config.new_member_join_timeout,
+        );
         self.insert_member(member);
         self.rebalance_or_complete(context);
     }
 
     /// Updates a member from its JoinGroup request, which then waits for the rebalance. An earlier join that still waits is failed, because it came over a connection that the member has closed.
     fn rejoin(&mut self, context: &mut Context<'_>, token: RequestToken, request: JoinRequest) {
-        let Some(mut member) = self.members.remove(request.member_id.as_str()) else { return };
+        let Some(mut member) = self.members.remove(request.member_id.as_str()) else {
+            return;
+        };
         self.remove_protocol_support(&member.protocols);
         member.protocols = request.protocols;
         self.add_protocol_support(&member.protocols);
@@ -238,7 +252,12 @@ impl Group {
         member.session_timeout_ms = request.session_timeout_ms;
         match member.waiting_join.replace(token) {
             Some(old_token) => {
-                reject_join(context, old_token, GroupError::RebalanceInProgress, &member.id);
+                reject_join(
+                    context,
+                    old_token,
+                    GroupError::RebalanceInProgress,
+                    &member.id,
+                );
             }
             None => self.awaiting_join += 1,
         }
@@ -255,14 +274,19 @@ impl Group {
         new_id: &Arc<str>,
     ) {
         let previous_leader = self.leader.clone();
-        let Some(mut member) = self.members.remove(old_id) else { return };
+        let Some(mut member) = self.members.remove(old_id) else {
+            return;
+        };
         context.timers.cancel(&mut member.session_timer);
         if let Some(waiting_token) = member.waiting_join.take() {
             self.awaiting_join -= 1;
             reject_join(context, waiting_token, GroupError::FencedInstanceId, old_id);
         }
         if let Some(waiting_token) = member.waiting_sync.take() {
-            context.reply(waiting_token, GroupReply::Sync(Err(GroupError::FencedInstanceId)));
+            context.reply(
+                waiting_token,
+                GroupReply::Sync(Err(GroupError::FencedInstanceId)),
+            );
         }
         if self.pending_sync.remove(old_id) {
             self.pending_sync.insert(Arc::clone(new_id));
@@ -271,7 +295,8 @@ impl Group {
             self.leader = Some(Arc::clone(new_id));
         }
         if let Some(instance_id) = &member.instance_id {
-            self.static_members.insert(Arc::clone(instance_id), Arc::clone(new_id));
+            self.static_members
+                .insert(Arc::clone(instance_id), Arc::clone(new_id));
         }
 
         member.id = Arc::clone(new_id);
@@ -279,7 +304,14 @@ impl Group {
         self.members.insert(Arc::clone(new_id), member);
         let supports_skip_assignment = request.supports_skip_assignment;
         // Store the member's new protocols and timeouts. Its request now waits in `waiting_join`.
-        self.rejoin(context, token, JoinRequest { member_id: new_id.to_string(), ..request });
+        self.rejoin(
+            context,
+            token,
+            JoinRequest {
+                member_id: new_id.to_string(),
+                ..request
+            },
+        );
         self.restart_session(context, new_id);
 
         match self.state {
@@ -317,14 +349,21 @@ impl Group {
         previous_leader: Option<Arc<str>>,
         supports_skip: bool,
     ) {
-        let Some(token) = self.members.get_mut(member_id).and_then(|m| m.waiting_join.take())
+        let Some(token) = self
+            .members
+            .get_mut(member_id)
+            .and_then(|m| m.waiting_join.take())
         else {
             return;
         };
 
         self.awaiting_join -= 1;
         let skip_assignment = supports_skip && self.is_leader(member_id);
-        let members = if skip_assignment { self.members_for_leader() } else { Vec::new() };
+        let members = if skip_assignment {
+            self.members_for_leader()
+        } else {
+            Vec::new()
+        };
         let mut response = self.join_response(Arc::clone(member_id), members);
         response.skip_assignment = skip_assignment;
         if !supports_skip {
@@ -341,7 +380,10 @@ impl Group {
         member_id: &str,
         members: Vec<JoinedMember>,
     ) {
-        context.reply(token, GroupReply::Join(Ok(self.join_response(member_id.into(), members))));
+        context.reply(
+            token,
+            GroupReply::Join(Ok(self.join_response(member_id.into(), members))),
+        );
     }
 
     /// The reply to a member that joined the current generation.
@@ -382,6 +424,9 @@ pub(crate) fn reject_join(
     error: GroupError,
     member_id: &str,
 ) {
-    let join_error = JoinError { error, member_id: member_id.into() };
+    let join_error = JoinError {
+        error,
+        member_id: member_id.into(),
+    };
     context.reply(token, GroupReply::Join(Err(join_error)));
 }

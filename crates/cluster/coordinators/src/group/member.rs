@@ -43,7 +43,10 @@ pub(crate) fn duration_ms(ms: i32) -> Duration {
 
 /// The size of protocols, for the limit of the group.
 pub(super) fn protocols_size(protocols: &[Protocol]) -> usize {
-    protocols.iter().map(|protocol| protocol.name.len() + protocol.metadata.len()).sum()
+    protocols
+        .iter()
+        .map(|protocol| protocol.name.len() + protocol.metadata.len())
+        .sum()
 }
 
 /// Removes each protocol whose name repeats that of an earlier one.

@@ -26,7 +26,10 @@ impl Group {
         managed.target_time = context.wall_time;
         if self.has_members() {
             let protocols = |id: &str| {
-                self.members.get(id).map(|member| member.protocols.clone()).unwrap_or_default()
+                self.members
+                    .get(id)
+                    .map(|member| member.protocols.clone())
+                    .unwrap_or_default()
             };
             managed.adopt_classic_members(context, view, &self.to_metadata(), protocols)?;
         }
@@ -34,7 +37,10 @@ impl Group {
         // The classic record is deleted last: after a crash in between, a replay keeps the classic form.
         context.effects.records.extend(managed.to_records());
         context.append_record(self.to_tombstone());
-        self.fail_waiting_requests(GroupError::RebalanceInProgress, &mut context.effects.replies);
+        self.fail_waiting_requests(
+            GroupError::RebalanceInProgress,
+            &mut context.effects.replies,
+        );
         self.reset_classic_state(context.timers, context.wall_time);
         managed.activate(context, &view.group_config);
         self.managed = Some(Box::new(managed));
@@ -47,7 +53,11 @@ impl Group {
         context: &mut Context<'_>,
         cluster: &dyn Cluster,
     ) {
-        if self.managed.as_ref().is_some_and(|managed| managed.is_all_classic()) {
+        if self
+            .managed
+            .as_ref()
+            .is_some_and(|managed| managed.is_all_classic())
+        {
             let view = ClusterView::for_group(cluster, &self.id, GroupType::Consumer);
             if view.group_config.allows_downgrade {
                 self.downgrade_to_classic(context, &view);
@@ -57,24 +67,31 @@ impl Group {
 
     /// Converts a managed group (one with server-side assignment) to a classic one. Does nothing if its members are not ready for that, or if it would exceed a classic group's limits on members or record size.
     pub(crate) fn downgrade_to_classic(&mut self, context: &mut Context<'_>, view: &ClusterView) {
-        let Some(metadata) =
-            self.managed.as_ref().and_then(|managed| managed.to_classic_metadata(context, view))
+        let Some(metadata) = self
+            .managed
+            .as_ref()
+            .and_then(|managed| managed.to_classic_metadata(context, view))
         else {
             return;
         };
 
-        let record =
-            [CoordinatorRecord { key: group_key(&self.id), value: Some(metadata.encode()) }];
+        let record = [CoordinatorRecord {
+            key: group_key(&self.id),
+            value: Some(metadata.encode()),
+        }];
         let fits = u32::try_from(metadata.members.len())
             .is_ok_and(|member_count| member_count <= context.config.group_size_max)
             && records_size(&context.effects.records) + records_size(&record)
                 <= context.config.records_bytes_max;
-        let Some(managed) = self.managed.take_if(|_| fits) else { return };
+        let Some(managed) = self.managed.take_if(|_| fits) else {
+            return;
+        };
         // The classic record comes first: after a crash in between, a replay keeps the classic form.
-        context
-            .effects
-            .records
-            .extend(record.into_iter().chain(managed.into_tombstones(context.timers)));
+        context.effects.records.extend(
+            record
+                .into_iter()
+                .chain(managed.into_tombstones(context.timers)),
+        );
         self.restore(context.timers, metadata);
         self.begin_sessions(context);
     }

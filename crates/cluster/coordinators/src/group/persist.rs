@@ -18,8 +18,10 @@ impl Group {
     pub(super) fn to_record(&self, bytes_max: usize) -> Option<CoordinatorRecord> {
         let key = group_key(&self.id);
         let value = self.to_metadata().encode();
-        (key.len() + value.len() <= bytes_max)
-            .then_some(CoordinatorRecord { key, value: Some(value) })
+        (key.len() + value.len() <= bytes_max).then_some(CoordinatorRecord {
+            key,
+            value: Some(value),
+        })
     }
 
     /// The record of a new group, which has had no generation.
@@ -32,12 +34,18 @@ impl Group {
             state_since: self.state_since,
             members: Vec::new(),
         };
-        CoordinatorRecord { key: group_key(&self.id), value: Some(metadata.encode()) }
+        CoordinatorRecord {
+            key: group_key(&self.id),
+            value: Some(metadata.encode()),
+        }
     }
 
     /// The record that deletes the group.
     pub(crate) fn to_tombstone(&self) -> CoordinatorRecord {
-        CoordinatorRecord { key: group_key(&self.id), value: None }
+        CoordinatorRecord {
+            key: group_key(&self.id),
+            value: None,
+        }
     }
 
     /// The group and its members as they are stored in the group's record of `__consumer_offsets`.
@@ -66,8 +74,11 @@ impl Group {
     /// Replaces the classic group's state with that of a stored record. Keeps the offsets, which have records of their own.
     pub(crate) fn restore(&mut self, timers: &mut Timers, metadata: GroupMetadata) {
         self.reset_classic_state(timers, metadata.state_since);
-        self.state =
-            if metadata.members.is_empty() { GroupState::Empty } else { GroupState::Stable };
+        self.state = if metadata.members.is_empty() {
+            GroupState::Empty
+        } else {
+            GroupState::Stable
+        };
         self.previous_state = self.state;
         self.generation = metadata.generation;
         self.protocol_type = Some(metadata.protocol_type)
@@ -98,7 +109,10 @@ impl Group {
         }
 
         self.is_leaderless = metadata.leader.is_none() && self.has_members();
-        let leader = metadata.leader.as_deref().and_then(|id| self.members.get_key_value(id));
+        let leader = metadata
+            .leader
+            .as_deref()
+            .and_then(|id| self.members.get_key_value(id));
         if let Some((leader, _)) = leader {
             self.leader = Some(Arc::clone(leader));
         }
@@ -124,8 +138,11 @@ impl Group {
     /// Removes any member with the same member id or instance id as `member`. So if a record names one twice, the last entry
     /// wins.
     fn remove_duplicate_member(&mut self, member: &MemberMetadata) {
-        let same_instance =
-            member.instance_id.as_ref().and_then(|id| self.static_members.get(id)).cloned();
+        let same_instance = member
+            .instance_id
+            .as_ref()
+            .and_then(|id| self.static_members.get(id))
+            .cloned();
         for id in same_instance.iter().chain([&member.member_id]) {
             if let Some(duplicate) = self.members.remove(id) {
                 self.remove_protocol_support(&duplicate.protocols);

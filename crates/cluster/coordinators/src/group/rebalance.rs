@@ -74,7 +74,10 @@ impl Group {
                 self.arm_join_timer(
                     context,
                     next_delay,
-                    JoinPhase::Initial { delay: next_delay, remaining },
+                    JoinPhase::Initial {
+                        delay: next_delay,
+                        remaining,
+                    },
                 );
             }
             JoinPhase::Initial { .. } | JoinPhase::Deadline => self.complete_join(context),
@@ -110,12 +113,18 @@ impl Group {
     /// Makes sure that the group's leader is a member that has rejoined, and prefers the current leader. Returns false if no member has rejoined.
     fn elect_joined_leader(&mut self) -> bool {
         let has_joined = |id: &Arc<str>| {
-            self.members.get(id).is_some_and(|candidate| candidate.waiting_join.is_some())
+            self.members
+                .get(id)
+                .is_some_and(|candidate| candidate.waiting_join.is_some())
         };
         if self.leader.as_ref().is_some_and(has_joined) {
             return true;
         }
-        match self.members.values().find(|candidate| candidate.waiting_join.is_some()) {
+        match self
+            .members
+            .values()
+            .find(|candidate| candidate.waiting_join.is_some())
+        {
             Some(member) => {
                 self.leader = Some(Arc::clone(&member.id));
                 true
@@ -147,14 +156,19 @@ impl Group {
 
         let ids: Vec<Arc<str>> = self.members.keys().cloned().collect();
         for id in ids {
-            let Some(member) = self.members.get_mut(&id) else { continue };
+            let Some(member) = self.members.get_mut(&id) else {
+                continue;
+            };
             member.is_new = false;
             let token = member.waiting_join.take();
             self.restart_session(context, &id);
             if let Some(token) = token {
                 self.awaiting_join -= 1;
-                let members =
-                    if self.is_leader(&id) { self.members_for_leader() } else { Vec::new() };
+                let members = if self.is_leader(&id) {
+                    self.members_for_leader()
+                } else {
+                    Vec::new()
+                };
                 context.reply(token, GroupReply::Join(Ok(self.join_response(id, members))));
             }
         }
@@ -163,13 +177,17 @@ impl Group {
         let group = &self.id;
         context
             .timers
-            .arm(&mut self.sync_timer, due, || TimerKey::Sync { group: Arc::clone(group) });
+            .arm(&mut self.sync_timer, due, || TimerKey::Sync {
+                group: Arc::clone(group),
+            });
     }
 
     /// Handles the end of the sync timer: removes the members that have not fetched their assignment with SyncGroup, and starts a rebalance.
     pub(crate) fn on_sync_timeout(&mut self, context: &mut Context<'_>) {
-        let expects_syncs =
-            matches!(self.state, GroupState::CompletingRebalance | GroupState::Stable);
+        let expects_syncs = matches!(
+            self.state,
+            GroupState::CompletingRebalance | GroupState::Stable
+        );
         if !expects_syncs || self.pending_sync.is_empty() {
             return;
         }
@@ -203,6 +221,8 @@ impl Group {
         let group = &self.id;
         context
             .timers
-            .arm(&mut self.join_timer, due, || TimerKey::Join { group: Arc::clone(group) });
+            .arm(&mut self.join_timer, due, || TimerKey::Join {
+                group: Arc::clone(group),
+            });
     }
 }

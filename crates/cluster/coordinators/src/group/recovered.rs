@@ -20,7 +20,10 @@ impl Group {
         context: &mut Context<'_>,
         topics: &dyn Topics,
     ) {
-        let seen_version = self.seen_recoveries.topics_version.replace(topics.version());
+        let seen_version = self
+            .seen_recoveries
+            .topics_version
+            .replace(topics.version());
         if seen_version == Some(topics.version()) {
             return;
         }
@@ -39,7 +42,10 @@ impl Group {
         let previous_epoch_sum = std::mem::replace(&mut self.seen_recoveries.epoch_sum, epoch_sum);
         if previous_epoch_sum != epoch_sum && is_outdated {
             let ids = self.members.keys().map(ToString::to_string);
-            let leaving = ids.map(|member_id| LeavingMember { member_id, instance_id: None });
+            let leaving = ids.map(|member_id| LeavingMember {
+                member_id,
+                instance_id: None,
+            });
             self.leave(context, leaving.collect());
         }
     }

@@ -46,7 +46,11 @@ impl Group {
         }
         if generation < 0 && member_id.is_empty() && instance_id.is_none() {
             // Old transactional producers do not say which member they commit for.
-            return if is_transactional { Ok(()) } else { Err(GroupError::UnknownMemberId) };
+            return if is_transactional {
+                Ok(())
+            } else {
+                Err(GroupError::UnknownMemberId)
+            };
         }
 
         self.validate_member(member_id, instance_id)?;
@@ -116,7 +120,9 @@ impl Group {
             return;
         }
 
-        let Some(member) = self.members.get(member_id) else { return };
+        let Some(member) = self.members.get(member_id) else {
+            return;
+        };
         let has_waiting_request = member.waiting_join.is_some() || member.waiting_sync.is_some();
         if has_waiting_request && !member.is_new {
             // A member sends no heartbeats while its request waits. The reply restarts its session.

@@ -29,7 +29,9 @@ impl Group {
         }
 
         let is_leader = self.is_leader(member_id);
-        let Some(member) = self.members.get_mut(member_id) else { return };
+        let Some(member) = self.members.get_mut(member_id) else {
+            return;
+        };
         if self.state == GroupState::Stable {
             let assignment = Arc::clone(&member.assignment);
             // The record with the assignment may not be durable yet.
@@ -39,7 +41,10 @@ impl Group {
 
         if let Some(old_token) = member.waiting_sync.replace(token) {
             // The earlier sync came over a connection that the member has closed.
-            context.reply(old_token, GroupReply::Sync(Err(GroupError::RebalanceInProgress)));
+            context.reply(
+                old_token,
+                GroupReply::Sync(Err(GroupError::RebalanceInProgress)),
+            );
         }
         if is_leader {
             self.store_assignments(context, request.assignments);
@@ -74,11 +79,15 @@ impl Group {
 
     /// Stores the leader's assignments, writes the group's record, and replies to all waiting SyncGroup requests.
     fn store_assignments(&mut self, context: &mut Context<'_>, assignments: Vec<Assignment>) {
-        let mut by_member: BTreeMap<String, Arc<[u8]>> =
-            assignments.into_iter().map(|entry| (entry.member_id, entry.assignment)).collect();
+        let mut by_member: BTreeMap<String, Arc<[u8]>> = assignments
+            .into_iter()
+            .map(|entry| (entry.member_id, entry.assignment))
+            .collect();
         let empty: Arc<[u8]> = Arc::from([]);
         for member in self.members.values_mut() {
-            member.assignment = by_member.remove(&*member.id).unwrap_or_else(|| Arc::clone(&empty));
+            member.assignment = by_member
+                .remove(&*member.id)
+                .unwrap_or_else(|| Arc::clone(&empty));
         }
 
         self.transition_to(GroupState::Stable, context.wall_time);

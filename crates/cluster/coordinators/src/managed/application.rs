@@ -41,8 +41,11 @@ impl StreamsApplication {
     fn subtopology(&self, source: &UnitSource) -> Option<&Subtopology> {
         let subtopologies = &self.topology.subtopologies;
         let id = source.subtopology()?;
-        subtopologies
-            .get(subtopologies.binary_search_by_key(&id, |subtopology| &subtopology.id).ok()?)
+        subtopologies.get(
+            subtopologies
+                .binary_search_by_key(&id, |subtopology| &subtopology.id)
+                .ok()?,
+        )
     }
 
     /// Whether the group will become ready without the user's help, because it lacks only internal topics. `None` if nothing
@@ -94,10 +97,22 @@ impl StreamsApplication {
         let mut active = Vec::new();
         let mut standby = Vec::new();
         for (source, tasks) in AssignmentUnit::group_by_source(member.current.assigned.keys()) {
-            let list =
-                if matches!(source, UnitSource::Active(_)) { &mut active } else { &mut standby };
-            for topic in self.subtopology(source).into_iter().flat_map(Subtopology::inputs) {
-                let partition_count = self.layout.partition_counts.get(topic).copied().unwrap_or(0);
+            let list = if matches!(source, UnitSource::Active(_)) {
+                &mut active
+            } else {
+                &mut standby
+            };
+            for topic in self
+                .subtopology(source)
+                .into_iter()
+                .flat_map(Subtopology::inputs)
+            {
+                let partition_count = self
+                    .layout
+                    .partition_counts
+                    .get(topic)
+                    .copied()
+                    .unwrap_or(0);
                 // An input topic may have fewer partitions than the subtopology has tasks.
                 let partitions: Vec<i32> = tasks
                     .iter()
@@ -107,7 +122,11 @@ impl StreamsApplication {
                 list.extend((!partitions.is_empty()).then(|| (Arc::clone(topic), partitions)));
             }
         }
-        Some(EndpointPartitions { endpoint, active, standby })
+        Some(EndpointPartitions {
+            endpoint,
+            active,
+            standby,
+        })
     }
 
     /// Filters the changelog offsets that a Kafka Streams member has reported for its tasks. Drops those of unknown subtopologies. Keeps at most an equal part of the group's limit, which `member_count` members share.
@@ -120,9 +139,17 @@ impl StreamsApplication {
     ) -> TaskOffsets {
         let known_task_offsets = offsets.iter().filter_map(|(task, offset)| {
             let source = UnitSource::Active(Arc::clone(&self.subtopology(&task.source)?.id));
-            Some((AssignmentUnit { source, partition: task.partition }, *offset))
+            Some((
+                AssignmentUnit {
+                    source,
+                    partition: task.partition,
+                },
+                *offset,
+            ))
         });
-        known_task_offsets.take(limits::TASK_OFFSETS_PER_GROUP / member_count.max(1)).collect()
+        known_task_offsets
+            .take(limits::TASK_OFFSETS_PER_GROUP / member_count.max(1))
+            .collect()
     }
 }
 

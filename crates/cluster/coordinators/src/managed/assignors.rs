@@ -55,10 +55,15 @@ pub(super) fn assign_range(member_count: usize, pools: &[TopicPool]) -> Vec<Assi
     for pool in pools {
         for (topic, partition_count) in &pool.sources {
             let mut unassigned = 0..*partition_count;
-            for (served_count, &member_index) in
-                pool.member_indexes.iter().enumerate().take(unassigned.len())
+            for (served_count, &member_index) in pool
+                .member_indexes
+                .iter()
+                .enumerate()
+                .take(unassigned.len())
             {
-                let range_len = unassigned.len().div_ceil(pool.member_indexes.len() - served_count);
+                let range_len = unassigned
+                    .len()
+                    .div_ceil(pool.member_indexes.len() - served_count);
                 targets[member_index]
                     .extend(topic.clone().units(unassigned.by_ref().take(range_len)));
             }
@@ -80,7 +85,9 @@ pub(super) fn assign_simple(
         if partitions.len() >= pool.member_indexes.len() {
             let mut owners = pool.previous_owners(&partitions, &previous);
             // Each pool is balanced by itself, so the loads from earlier pools do not count.
-            pool.member_indexes.iter().for_each(|&member_index| loads[member_index] = 0);
+            pool.member_indexes
+                .iter()
+                .for_each(|&member_index| loads[member_index] = 0);
             add_loads(&mut loads, &owners);
             balance(&pool.member_indexes, &mut owners, &mut loads);
             add_to_targets(&mut targets, &partitions, &owners);
@@ -103,7 +110,11 @@ pub(super) fn assign_simple(
             .collect();
         let mut member_counts = vec![0; partitions.len()];
         add_loads(&mut member_counts, &partition_indexes);
-        balance(&Vec::from_iter(0..partitions.len()), &mut partition_indexes, &mut member_counts);
+        balance(
+            &Vec::from_iter(0..partitions.len()),
+            &mut partition_indexes,
+            &mut member_counts,
+        );
         for (&member_index, index) in pool.member_indexes.iter().zip(partition_indexes) {
             targets[member_index].extend(index.map(|index| partitions[index].clone()));
         }

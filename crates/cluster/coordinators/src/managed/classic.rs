@@ -40,7 +40,10 @@ impl ManagedMember {
     }
 
     fn protocols(&self) -> &[Protocol] {
-        self.profile.classic.as_ref().map_or(&[], |classic| &classic.protocols)
+        self.profile
+            .classic
+            .as_ref()
+            .map_or(&[], |classic| &classic.protocols)
     }
 }
 
@@ -49,11 +52,13 @@ fn resolve_partitions(
     view: &ClusterView,
     partitions_by_name: PartitionsByTopic,
 ) -> AssignmentUnits {
-    let topics = partitions_by_name.into_iter().filter_map(|(name, mut partitions)| {
-        let topic = view.topics.topic_info(&name)?;
-        partitions.retain(|partition| (0..topic.partitions).contains(partition));
-        Some(UnitSource::Topic(topic.id).units(partitions))
-    });
+    let topics = partitions_by_name
+        .into_iter()
+        .filter_map(|(name, mut partitions)| {
+            let topic = view.topics.topic_info(&name)?;
+            partitions.retain(|partition| (0..topic.partitions).contains(partition));
+            Some(UnitSource::Topic(topic.id).units(partitions))
+        });
     topics.flatten().collect()
 }
 
@@ -70,7 +75,10 @@ fn decode_classic_member(
         client_id: Arc::clone(&metadata.client_id),
         client_host: Arc::clone(&metadata.client_host),
         rebalance_timeout_ms: metadata.rebalance_timeout_ms,
-        subscription: Subscription { names: sorted_names(decoded.topics), regex: None },
+        subscription: Subscription {
+            names: sorted_names(decoded.topics),
+            regex: None,
+        },
         classic: Some(ClassicMetadata {
             session_timeout_ms: metadata.session_timeout_ms,
             protocols,
@@ -89,9 +97,15 @@ impl ManagedGroup {
         mut request: JoinRequest,
     ) -> Result<JoinResponse, JoinError> {
         let requested_id: Arc<str> = request.member_id.as_str().into();
-        let join_error = |error| JoinError { error, member_id: Arc::clone(&requested_id) };
+        let join_error = |error| JoinError {
+            error,
+            member_id: Arc::clone(&requested_id),
+        };
         keep_first_of_each_name(&mut request.protocols);
-        let protocol_name = request.protocols.first().map(|protocol| Arc::clone(&protocol.name));
+        let protocol_name = request
+            .protocols
+            .first()
+            .map(|protocol| Arc::clone(&protocol.name));
         // If the migration policy allows neither direction, only a group that already has classic members takes another one.
         if self.group_type != GroupType::Consumer
             || request.protocol_type != CONSUMER_PROTOCOL_TYPE
@@ -115,7 +129,10 @@ impl ManagedGroup {
                 return Err(join_error(GroupError::InvalidRequest));
             }
             (true, None) if request.requires_known_member_id => {
-                return Err(JoinError { error: GroupError::MemberIdRequired, member_id: id });
+                return Err(JoinError {
+                    error: GroupError::MemberIdRequired,
+                    member_id: id,
+                });
             }
             (true, _) => self.membership.by_instance(instance_id),
             (false, None) => self.membership.get(&id),
@@ -146,14 +163,25 @@ impl ManagedGroup {
         self.restart_session(context, &view.group_config, &id);
         self.update_target_assignment(context, view)
             .map_err(|rejection| join_error(rejection.error))?;
-        self.reconcile(context, &id, previous_epoch, Some(&owned), TargetChange::Possible);
+        self.reconcile(
+            context,
+            &id,
+            previous_epoch,
+            Some(&owned),
+            TargetChange::Possible,
+        );
 
         // The member has joined in time. Restart its rebalance timeout, within which it now has to sync.
         self.cancel_rebalance_timeout(context, &id);
         self.start_rebalance_timeout(context, &id);
         context.effects.awaits_earlier_appends = true;
         Ok(JoinResponse {
-            generation: self.membership.find(&id, None).map_err(join_error)?.current.epoch,
+            generation: self
+                .membership
+                .find(&id, None)
+                .map_err(join_error)?
+                .current
+                .epoch,
             protocol_type: Some(CONSUMER_PROTOCOL_TYPE.into()),
             protocol_name,
             leader: Arc::default(),
@@ -227,7 +255,11 @@ impl ManagedGroup {
             self.cancel_rebalance_timeout(context, id);
         }
         context.effects.awaits_earlier_appends = true;
-        if is_behind { Err(GroupError::RebalanceInProgress) } else { Ok(response) }
+        if is_behind {
+            Err(GroupError::RebalanceInProgress)
+        } else {
+            Ok(response)
+        }
     }
 
     /// Handles the Heartbeat request of a classic member in a consumer group (KIP-848). Returns `RebalanceInProgress` to make the member rejoin whenever it can move towards its target assignment.
@@ -240,11 +272,16 @@ impl ManagedGroup {
         let id = request.member_id.as_str();
         self.find_classic_member(id, request.instance_id.as_deref(), request.generation)?;
         self.restart_session(context, &view.group_config, id);
-        self.update_target_assignment(context, view).map_err(|rejection| rejection.error)?;
+        self.update_target_assignment(context, view)
+            .map_err(|rejection| rejection.error)?;
 
         let member = self.membership.find(id, None)?;
         let CurrentAssignment {
-            epoch, assigned, revoking, has_unreleased_units: is_waiting, ..
+            epoch,
+            assigned,
+            revoking,
+            has_unreleased_units: is_waiting,
+            ..
         } = &member.current;
         // A rejoin may stop all of the member's work, so ask for one only when the whole rest of its target is free.
         let is_ready = |partition| {
@@ -266,7 +303,10 @@ impl ManagedGroup {
     ) -> Result<(), GroupError> {
         let instance_id = leaving.instance_id.as_deref();
         let member = match leaving.member_id.as_str() {
-            "" => self.membership.by_instance(instance_id).ok_or(GroupError::UnknownMemberId)?,
+            "" => self
+                .membership
+                .by_instance(instance_id)
+                .ok_or(GroupError::UnknownMemberId)?,
             id => self.membership.find(id, instance_id)?,
         };
         self.remove_member(context, &Arc::clone(&member.id));
@@ -288,10 +328,14 @@ impl ManagedGroup {
         let custom_format = || cannot_upgrade("they use an assignor with a format of its own");
         if self.group_type != GroupType::Consumer || classic.protocol_type != CONSUMER_PROTOCOL_TYPE
         {
-            return Err(cannot_upgrade("they have to stop before it can change its type"));
+            return Err(cannot_upgrade(
+                "they have to stop before it can change its type",
+            ));
         }
         if !view.group_config.allows_upgrade {
-            return Err(cannot_upgrade("group.consumer.migration.policy allows no upgrade"));
+            return Err(cannot_upgrade(
+                "group.consumer.migration.policy allows no upgrade",
+            ));
         }
 
         let epoch = classic.generation;
@@ -320,7 +364,10 @@ impl ManagedGroup {
             super::schema::check_record_size(context.config, "a member's assignment", bytes)?;
 
             let with_epoch = |units: &AssignmentUnits| {
-                units.iter().map(|unit| (unit.clone(), epoch)).collect::<UnitEpochs>()
+                units
+                    .iter()
+                    .map(|unit| (unit.clone(), epoch))
+                    .collect::<UnitEpochs>()
             };
             // A cooperative member may still work on partitions that its last assignment took away.
             let assigned = with_epoch(&target);
@@ -368,8 +415,10 @@ impl ManagedGroup {
         let protocol = first_member.and_then(|member| self.common_protocol(member.protocols()));
         let members = self.membership.iter().map(|member| {
             let profile = &member.profile;
-            let chosen =
-                member.protocols().iter().find(|offered| Some(&offered.name) == protocol)?;
+            let chosen = member
+                .protocols()
+                .iter()
+                .find(|offered| Some(&offered.name) == protocol)?;
             Some(MemberMetadata {
                 member_id: Arc::clone(&member.id),
                 instance_id: profile.instance_id.clone(),

@@ -113,7 +113,10 @@ pub(crate) struct ClusterView {
 
 impl ClusterView {
     pub(crate) fn for_group(cluster: &dyn Cluster, group_id: &str, kind: GroupType) -> Self {
-        Self { topics: cluster.topics(), group_config: cluster.group_config(group_id, kind) }
+        Self {
+            topics: cluster.topics(),
+            group_config: cluster.group_config(group_id, kind),
+        }
     }
 }
 
@@ -173,7 +176,9 @@ impl Assignor {
     /// The assignor with this name.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Self> {
-        [Self::Uniform, Self::Range].into_iter().find(|assignor| assignor.name() == name)
+        [Self::Uniform, Self::Range]
+            .into_iter()
+            .find(|assignor| assignor.name() == name)
     }
 
     pub(super) const fn name(self) -> &'static str {

@@ -37,7 +37,9 @@ pub(super) const NO_TAGS: TaggedField<()> = TaggedField(None);
 impl<T: Field, const NUMBER: u8> Field for TaggedField<T, NUMBER> {
     /// Writes the tagged fields of a flexible structure: none, or the one with the tag `NUMBER`.
     fn put(&self, out: &mut Vec<u8>) {
-        let Some(value) = &self.0 else { return out.push(0) };
+        let Some(value) = &self.0 else {
+            return out.push(0);
+        };
         let mut bytes = Vec::new();
         value.put(&mut bytes);
         // The number of tagged fields, and the tag.
@@ -154,12 +156,16 @@ tuples!((0 A, 1 B) (0 A, 1 B, 2 C) (0 A, 1 B, 2 C, 3 D));
 impl Field for BTreeMap<Arc<str>, Arc<str>> {
     fn put(&self, out: &mut Vec<u8>) {
         put_size(out, self.len() + 1);
-        self.iter().for_each(|(key, value)| put!(out; key, value, NO_TAGS));
+        self.iter()
+            .for_each(|(key, value)| put!(out; key, value, NO_TAGS));
     }
 
     fn get(reader: &mut Reader<'_>) -> Result<Self, MalformedRecord> {
         let pairs: Vec<(Arc<str>, Arc<str>, TaggedField<()>)> = get(reader)?;
-        Ok(pairs.into_iter().map(|(key, value, _)| (key, value)).collect())
+        Ok(pairs
+            .into_iter()
+            .map(|(key, value, _)| (key, value))
+            .collect())
     }
 }
 

@@ -16,11 +16,15 @@ impl ManagedGroup {
         let mut topology = self.streams.topology.clone();
         let partition_counts = topology.layout(&*view.topics).partition_counts;
         for subtopology in &mut topology.subtopologies {
-            for topic in
-                subtopology.changelogs.iter_mut().chain(&mut subtopology.repartition_sources)
+            for topic in subtopology
+                .changelogs
+                .iter_mut()
+                .chain(&mut subtopology.repartition_sources)
             {
-                topic.partitions =
-                    partition_counts.get(&topic.name).copied().unwrap_or(topic.partitions);
+                topic.partitions = partition_counts
+                    .get(&topic.name)
+                    .copied()
+                    .unwrap_or(topic.partitions);
             }
         }
 
@@ -86,8 +90,14 @@ impl ManagedGroup {
 
     /// The topics that each member names.
     pub(crate) fn subscribed_names(&self) -> impl Iterator<Item = BTreeSet<&str>> {
-        self.membership
-            .iter()
-            .map(|member| member.profile.subscription.names.iter().map(|topic| &**topic).collect())
+        self.membership.iter().map(|member| {
+            member
+                .profile
+                .subscription
+                .names
+                .iter()
+                .map(|topic| &**topic)
+                .collect()
+        })
     }
 }

@@ -14,7 +14,10 @@ pub struct DetailedGroupError {
 impl GroupError {
     /// The error with a message of its own.
     pub fn with_message(self, message: impl Into<String>) -> DetailedGroupError {
-        DetailedGroupError { error: self, message: message.into() }
+        DetailedGroupError {
+            error: self,
+            message: message.into(),
+        }
     }
 }
 

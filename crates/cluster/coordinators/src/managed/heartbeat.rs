@@ -30,7 +30,10 @@ impl ManagedGroup {
         // A negative epoch means that the member leaves.
         if request.epoch < 0 {
             self.leave(context, &view.group_config, request)?;
-            return Ok(HeartbeatReply { epoch: request.epoch, ..HeartbeatReply::default() });
+            return Ok(HeartbeatReply {
+                epoch: request.epoch,
+                ..HeartbeatReply::default()
+            });
         }
         let existing = self.find_sender(request)?;
         let missed_reply = existing.is_none_or(|member| member.current.epoch != request.epoch);
@@ -51,7 +54,11 @@ impl ManagedGroup {
         self.update_streams_fields(request);
         self.update_target_assignment(context, view)?;
         let owned = request.owned.as_ref();
-        let target_change = if is_changed { TargetChange::Possible } else { TargetChange::None };
+        let target_change = if is_changed {
+            TargetChange::Possible
+        } else {
+            TargetChange::None
+        };
         let is_reassigned = self.reconcile(context, id, request.epoch, owned, target_change);
 
         let streams = self.streams_reply(context, request);
@@ -71,7 +78,12 @@ impl ManagedGroup {
         if self.streams.will_be_ready().unwrap_or(expects_work) {
             interval = interval.min(limits::WAITING_HEARTBEAT_INTERVAL);
         }
-        Ok(HeartbeatReply { epoch: member.current.epoch, interval, assignment, streams })
+        Ok(HeartbeatReply {
+            epoch: member.current.epoch,
+            interval,
+            assignment,
+            streams,
+        })
     }
 
     /// Finds the member that sent a heartbeat, or the static member that the sender replaces. `None` for a new member. Fails if
@@ -84,7 +96,10 @@ impl ManagedGroup {
         let instance_id = request.instance_id.as_deref();
         if request.is_join() {
             let same_id = self.membership.get(id);
-            return match self.membership.by_instance(instance_id).filter(|holder| holder.id != *id)
+            return match self
+                .membership
+                .by_instance(instance_id)
+                .filter(|holder| holder.id != *id)
             {
                 None => Ok(same_id),
                 Some(_) if same_id.is_some() => Err(GroupError::FencedInstanceId.into()),
@@ -98,7 +113,12 @@ impl ManagedGroup {
         }
 
         let member = self.membership.find(id, instance_id)?;
-        let CurrentAssignment { epoch, previous_epoch, assigned, .. } = &member.current;
+        let CurrentAssignment {
+            epoch,
+            previous_epoch,
+            assigned,
+            ..
+        } = &member.current;
         let owns_no_more = || match &request.owned {
             Some(owned) => owned.iter().all(|unit| assigned.contains_key(unit)),
             // Share group members never report what they own, and need not give it up first.
@@ -109,7 +129,10 @@ impl ManagedGroup {
             return Ok(Some(member));
         }
 
-        let message = format!("the member's epoch is {epoch}, not {}; join again", request.epoch);
+        let message = format!(
+            "the member's epoch is {epoch}, not {}; join again",
+            request.epoch
+        );
         Err(GroupError::FencedMemberEpoch.with_message(message))
     }
 
@@ -159,11 +182,14 @@ impl ManagedGroup {
 
         let existing = existing_id.and_then(|existing_id| self.membership.remove(existing_id));
         let needs_target =
-            existing.as_ref().map(|member| &member.profile).is_none_or(|old_profile| {
-                old_profile.subscription != profile.subscription
-                    || old_profile.assignor != profile.assignor
-                    || old_profile.process != profile.process
-            });
+            existing
+                .as_ref()
+                .map(|member| &member.profile)
+                .is_none_or(|old_profile| {
+                    old_profile.subscription != profile.subscription
+                        || old_profile.assignor != profile.assignor
+                        || old_profile.process != profile.process
+                });
         if needs_target {
             self.bump_group_epoch(context);
         }
@@ -172,7 +198,10 @@ impl ManagedGroup {
         let is_replaced = member.id != *id;
         if is_replaced {
             member.cancel_timers(context.timers);
-            context.effects.records.extend(self.member_tombstones(&member.id));
+            context
+                .effects
+                .records
+                .extend(self.member_tombstones(&member.id));
             member.id = Arc::clone(id);
         }
 
@@ -184,11 +213,16 @@ impl ManagedGroup {
 
         // The assignor may not run at once. Until then the member gets nothing that it cannot use.
         let target_len_before = member.target_assignment.len();
-        let ManagedMember { target_assignment: target, profile, .. } = &mut *member;
+        let ManagedMember {
+            target_assignment: target,
+            profile,
+            ..
+        } = &mut *member;
         target.retain(|unit| match unit.source.topic() {
-            Some(topic) => {
-                view.topics.topic_name(topic).is_some_and(|name| self.subscribes_to(profile, &name))
-            }
+            Some(topic) => view
+                .topics
+                .topic_name(topic)
+                .is_some_and(|name| self.subscribes_to(profile, &name)),
             // A Kafka Streams task stays only if the member is still in the same process.
             None => !has_changed_process,
         });
@@ -206,7 +240,11 @@ impl ManagedGroup {
 
     /// Whether the profile subscribes to `topic`, by name or by regular expression.
     fn subscribes_to(&self, profile: &MemberProfile, topic: &Arc<str>) -> bool {
-        let pattern = profile.subscription.regex.as_ref().and_then(|text| self.patterns.get(text));
+        let pattern = profile
+            .subscription
+            .regex
+            .as_ref()
+            .and_then(|text| self.patterns.get(text));
         profile.subscription.names.binary_search(topic).is_ok()
             || pattern.is_some_and(|pattern| pattern.is_match(topic))
     }
@@ -221,7 +259,8 @@ impl ManagedGroup {
     }
 
     fn drop_unused_patterns(&mut self) {
-        self.patterns.retain(|text, _| self.membership.index.regexes.contains_key(text));
+        self.patterns
+            .retain(|text, _| self.membership.index.regexes.contains_key(text));
     }
 
     /// Handles a heartbeat with a negative epoch. A static member that will return keeps its assignment until its session ends. Any other member is removed.
@@ -234,8 +273,12 @@ impl ManagedGroup {
         let id = &request.member_id;
         let member = self.membership.find(id, request.instance_id.as_deref())?;
         // Reset the assignment's epochs to 0, because the member's successor starts with whichever epoch the group has then.
-        let assigned: UnitEpochs =
-            member.current.assigned.keys().map(|unit| (unit.clone(), 0)).collect();
+        let assigned: UnitEpochs = member
+            .current
+            .assigned
+            .keys()
+            .map(|unit| (unit.clone(), 0))
+            .collect();
         self.update_streams_fields(request);
 
         if request.epoch == STATIC_LEAVE_EPOCH {
@@ -257,7 +300,9 @@ impl ManagedGroup {
 
     /// Removes a member, which frees its partitions or tasks, and bumps the group epoch.
     pub(super) fn remove_member(&mut self, context: &mut Context<'_>, id: &str) {
-        let Some(mut member) = self.membership.remove(id) else { return };
+        let Some(mut member) = self.membership.remove(id) else {
+            return;
+        };
         member.cancel_timers(context.timers);
         self.bump_group_epoch(context);
         context.effects.records.extend(self.member_tombstones(id));
@@ -284,20 +329,33 @@ impl ManagedGroup {
         group_config: &ManagedGroupConfig,
         id: &str,
     ) {
-        let Some(member) = self.membership.members.get_mut(id) else { return };
-        let classic_timeout =
-            member.profile.classic.as_ref().map(|classic| duration_ms(classic.session_timeout_ms));
+        let Some(member) = self.membership.members.get_mut(id) else {
+            return;
+        };
+        let classic_timeout = member
+            .profile
+            .classic
+            .as_ref()
+            .map(|classic| duration_ms(classic.session_timeout_ms));
         let due = context.deadline_after(classic_timeout.unwrap_or(group_config.session_timeout));
-        let key = || TimerKey::Session { group: self.id.clone(), member: member.id.clone() };
+        let key = || TimerKey::Session {
+            group: self.id.clone(),
+            member: member.id.clone(),
+        };
         context.timers.arm(&mut member.session_timer, due, key);
     }
 
     /// Starts the member's rebalance timeout, unless it is running. The member is removed when it expires.
     pub(super) fn start_rebalance_timeout(&mut self, context: &mut Context<'_>, id: &str) {
-        let Some(member) = self.membership.members.get_mut(id) else { return };
+        let Some(member) = self.membership.members.get_mut(id) else {
+            return;
+        };
         if !member.rebalance_timer.is_armed() {
             let due = context.deadline_after(duration_ms(member.profile.rebalance_timeout_ms));
-            let key = || TimerKey::Rebalance { group: self.id.clone(), member: member.id.clone() };
+            let key = || TimerKey::Rebalance {
+                group: self.id.clone(),
+                member: member.id.clone(),
+            };
             context.timers.arm(&mut member.rebalance_timer, due, key);
         }
     }
@@ -315,10 +373,15 @@ impl ManagedGroup {
         id: &str,
         key: &TimerKey,
     ) {
-        let Some(member) = self.membership.members.get_mut(id) else { return };
+        let Some(member) = self.membership.members.get_mut(id) else {
+            return;
+        };
         let is_session = matches!(key, TimerKey::Session { .. });
-        let timer =
-            if is_session { &mut member.session_timer } else { &mut member.rebalance_timer };
+        let timer = if is_session {
+            &mut member.session_timer
+        } else {
+            &mut member.rebalance_timer
+        };
         if context.timers.confirm_due(timer, context.now, key.clone()) {
             self.remove_member(context, id);
         }

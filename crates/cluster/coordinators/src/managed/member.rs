@@ -63,9 +63,10 @@ impl UnitSource {
         self,
         partitions: impl IntoIterator<Item = i32>,
     ) -> impl Iterator<Item = AssignmentUnit> {
-        partitions
-            .into_iter()
-            .map(move |partition| AssignmentUnit { source: self.clone(), partition })
+        partitions.into_iter().map(move |partition| AssignmentUnit {
+            source: self.clone(),
+            partition,
+        })
     }
 }
 
@@ -89,7 +90,10 @@ impl AssignmentUnit {
     /// This task in another role; `None` for a partition of a topic.
     pub(super) fn in_role(&self, role: fn(Arc<str>) -> UnitSource) -> Option<Self> {
         let source = role(Arc::clone(self.source.subtopology()?));
-        Some(Self { source, partition: self.partition })
+        Some(Self {
+            source,
+            partition: self.partition,
+        })
     }
 }
 
@@ -127,7 +131,11 @@ pub struct Subscription {
 
 /// Sorts names for a [`Subscription`].
 pub(super) fn sorted_names(names: impl IntoIterator<Item = Arc<str>>) -> Arc<[Arc<str>]> {
-    names.into_iter().collect::<BTreeSet<_>>().into_iter().collect()
+    names
+        .into_iter()
+        .collect::<BTreeSet<_>>()
+        .into_iter()
+        .collect()
 }
 
 /// The JoinGroup request of a classic member.
@@ -199,7 +207,10 @@ pub(super) struct ManagedMember {
 
 impl ManagedMember {
     pub(super) fn new(id: Arc<str>) -> Self {
-        Self { id, ..Self::default() }
+        Self {
+            id,
+            ..Self::default()
+        }
     }
 
     pub(super) fn is_reconciled_to(&self, target_epoch: i32) -> bool {

@@ -41,7 +41,10 @@ impl Membership {
     pub(super) fn new(kind: GroupType) -> Self {
         Self {
             members: BTreeMap::new(),
-            index: MemberIndex { group_type: kind, ..MemberIndex::default() },
+            index: MemberIndex {
+                group_type: kind,
+                ..MemberIndex::default()
+            },
         }
     }
 
@@ -63,10 +66,17 @@ impl Membership {
         id: &str,
         instance_id: Option<&str>,
     ) -> Result<&ManagedMember, GroupError> {
-        let candidate =
-            if instance_id.is_some() { self.by_instance(instance_id) } else { self.get(id) };
+        let candidate = if instance_id.is_some() {
+            self.by_instance(instance_id)
+        } else {
+            self.get(id)
+        };
         let member = candidate.ok_or(GroupError::UnknownMemberId)?;
-        if *member.id == *id { Ok(member) } else { Err(GroupError::FencedInstanceId) }
+        if *member.id == *id {
+            Ok(member)
+        } else {
+            Err(GroupError::FencedInstanceId)
+        }
     }
 
     pub(super) fn insert(&mut self, member: Box<ManagedMember>) {
@@ -81,9 +91,12 @@ impl Membership {
     }
 
     pub(super) fn set_current_assignment(&mut self, id: &str, assignment: CurrentAssignment) {
-        let Some(member) = self.members.get_mut(id) else { return };
+        let Some(member) = self.members.get_mut(id) else {
+            return;
+        };
         if !assignment.owned_units().eq(member.current.owned_units()) {
-            self.index.count_claims(&member.profile, &member.current, -1);
+            self.index
+                .count_claims(&member.profile, &member.current, -1);
             self.index.count_claims(&member.profile, &assignment, 1);
         }
         member.current = assignment;
@@ -91,23 +104,33 @@ impl Membership {
 
     /// Whether `member` can take `unit`, a partition or task, because no other member has a conflicting claim. A claim is a unit that only one member may hold: in the whole group, or in one Kafka Streams process.
     pub(super) fn is_available_to(&self, member: &ManagedMember, unit: &AssignmentUnit) -> bool {
-        let CurrentAssignment { assigned, revoking, .. } = &member.current;
+        let CurrentAssignment {
+            assigned, revoking, ..
+        } = &member.current;
         let holds =
             |unit: &AssignmentUnit| assigned.contains_key(unit) || revoking.contains_key(unit);
         claims_for_unit(self.index.group_type, &member.profile, unit).all(|claim| {
             let (claimed_unit, process) = &claim;
             // Within a process, the standby copy of a task makes the same claim as the active one.
-            let standby = process.as_ref().and_then(|_| unit.in_role(UnitSource::Standby));
+            let standby = process
+                .as_ref()
+                .and_then(|_| unit.in_role(UnitSource::Standby));
             let claims_by_member =
                 usize::from(holds(claimed_unit) || standby.as_ref().is_some_and(holds));
             // The member's own claim does not block it.
-            self.index.claims.get(&claim).is_none_or(|&claim_count| claim_count <= claims_by_member)
+            self.index
+                .claims
+                .get(&claim)
+                .is_none_or(|&claim_count| claim_count <= claims_by_member)
         })
     }
 
     /// Computes the indexes from the members.
     pub(super) fn build_index(&self) -> MemberIndex {
-        let mut index = MemberIndex { group_type: self.index.group_type, ..MemberIndex::default() };
+        let mut index = MemberIndex {
+            group_type: self.index.group_type,
+            ..MemberIndex::default()
+        };
         self.iter().for_each(|member| index.count_member(member, 1));
         index
     }
@@ -119,7 +142,8 @@ impl MemberIndex {
         let profile = &member.profile;
         if let Some(instance_id) = &profile.instance_id {
             if delta > 0 {
-                self.static_members.insert(Arc::clone(instance_id), Arc::clone(&member.id));
+                self.static_members
+                    .insert(Arc::clone(instance_id), Arc::clone(&member.id));
             } else {
                 self.static_members.remove(instance_id);
             }
@@ -135,12 +159,17 @@ impl MemberIndex {
             self.classic_member_count = self.classic_member_count.saturating_add_signed(delta);
             adjust_counts(
                 &mut self.protocols,
-                classic.protocols.iter().map(|protocol| Arc::clone(&protocol.name)),
+                classic
+                    .protocols
+                    .iter()
+                    .map(|protocol| Arc::clone(&protocol.name)),
                 delta,
             );
         }
 
-        let bytes = schema::encode_profile(self.group_type, profile).len().cast_signed();
+        let bytes = schema::encode_profile(self.group_type, profile)
+            .len()
+            .cast_signed();
         self.profile_bytes = self.profile_bytes.saturating_add_signed(delta * bytes);
         self.count_claims(profile, &member.current, delta);
     }
@@ -170,9 +199,13 @@ fn claims_for_unit(
     let is_exclusive =
         group_type != GroupType::Share && !matches!(unit.source, UnitSource::Standby(_));
     // The threads of a process share one state directory for each task.
-    let process_claim =
-        unit.in_role(UnitSource::Active).map(|task| (task, Some(profile.process.id.clone())));
-    is_exclusive.then(|| (unit.clone(), None)).into_iter().chain(process_claim)
+    let process_claim = unit
+        .in_role(UnitSource::Active)
+        .map(|task| (task, Some(profile.process.id.clone())));
+    is_exclusive
+        .then(|| (unit.clone(), None))
+        .into_iter()
+        .chain(process_claim)
 }
 
 /// Adds `delta` to the count of each key, and removes the keys whose count reaches zero.

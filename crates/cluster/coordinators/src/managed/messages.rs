@@ -96,7 +96,12 @@ impl Heartbeat {
             return Err(GroupError::InvalidRequest.with_message(violation));
         }
 
-        let offered = || group_config.assignors.iter().map(|assignor| assignor.name());
+        let offered = || {
+            group_config
+                .assignors
+                .iter()
+                .map(|assignor| assignor.name())
+        };
         if let Some(name) = self
             .assignor
             .as_deref()
@@ -110,21 +115,30 @@ impl Heartbeat {
         if let Some(regex) = self.regex.as_deref().filter(|regex| !regex.is_empty()) {
             TopicPattern::new(regex)?;
         }
-        self.streams.topology.as_ref().map_or(Ok(()), Topology::validate)
+        self.streams
+            .topology
+            .as_ref()
+            .map_or(Ok(()), Topology::validate)
     }
 
     /// The first protocol rule that the heartbeat's fields violate, as a message for the client.
     fn protocol_violation(&self) -> Option<&'static str> {
         let streams = &self.streams;
         let ids = [&self.instance_id, &self.rack_id, &streams.process_id];
-        let mut ids =
-            ids.into_iter().flatten().map(|id| &**id).chain([&*self.group_id, &*self.member_id]);
+        let mut ids = ids
+            .into_iter()
+            .flatten()
+            .map(|id| &**id)
+            .chain([&*self.group_id, &*self.member_id]);
         let is_join = self.is_join();
         // Members of a share group never have to revoke partitions.
         let joins_with_revocation = is_join && self.kind != GroupType::Share;
         let has_subscription = match self.kind {
             GroupType::Consumer => self.topics.is_some() || self.regex.is_some(),
-            GroupType::Share => self.topics.as_ref().is_some_and(|topics| !topics.is_empty()),
+            GroupType::Share => self
+                .topics
+                .as_ref()
+                .is_some_and(|topics| !topics.is_empty()),
             GroupType::Streams => streams.topology.is_some(),
         };
         let violations = [
@@ -132,12 +146,18 @@ impl Heartbeat {
                 ids.any(|id| id.trim().is_empty() || id.len() > limits::ID_BYTES_MAX),
                 "the id of the group, member, instance, rack or process is empty or too long",
             ),
-            (self.epoch < STATIC_LEAVE_EPOCH, "the member epoch is below -2"),
+            (
+                self.epoch < STATIC_LEAVE_EPOCH,
+                "the member epoch is below -2",
+            ),
             (
                 self.epoch == STATIC_LEAVE_EPOCH && self.instance_id.is_none(),
                 "epoch -2 needs an instance id",
             ),
-            (is_join && !has_subscription, "a member needs a subscription or a topology to join"),
+            (
+                is_join && !has_subscription,
+                "a member needs a subscription or a topology to join",
+            ),
             (
                 !is_join && streams.topology.is_some(),
                 "only a member that joins may send a topology",
@@ -152,11 +172,15 @@ impl Heartbeat {
                 "a member must join with an empty assignment",
             ),
             (
-                self.owned.as_ref().is_some_and(|owned| owned.len() > limits::OWNED_UNITS_MAX),
+                self.owned
+                    .as_ref()
+                    .is_some_and(|owned| owned.len() > limits::OWNED_UNITS_MAX),
                 "the member claims more partitions or tasks than it can have",
             ),
         ];
-        violations.into_iter().find_map(|(applies, message)| applies.then_some(message))
+        violations
+            .into_iter()
+            .find_map(|(applies, message)| applies.then_some(message))
     }
 
     /// The member's profile (settings and subscription) after this heartbeat. A field that the heartbeat leaves out keeps its value from `current`.
@@ -174,8 +198,11 @@ impl Heartbeat {
         }
 
         // An empty expression removes the subscription by regular expression.
-        subscription.regex =
-            self.regex.clone().or(subscription.regex).filter(|regex| !regex.is_empty());
+        subscription.regex = self
+            .regex
+            .clone()
+            .or(subscription.regex)
+            .filter(|regex| !regex.is_empty());
         if let Some(topology) = &self.streams.topology {
             process.topology_epoch = topology.epoch;
         }
@@ -188,7 +215,9 @@ impl Heartbeat {
             rack_id: self.rack_id.clone().or(old.rack_id),
             client_id: Arc::clone(&self.client_id),
             client_host: Arc::clone(&self.client_host),
-            rebalance_timeout_ms: self.rebalance_timeout_ms.unwrap_or(old.rebalance_timeout_ms),
+            rebalance_timeout_ms: self
+                .rebalance_timeout_ms
+                .unwrap_or(old.rebalance_timeout_ms),
             subscription,
             assignor: self.assignor.clone().or(old.assignor),
             classic: None,

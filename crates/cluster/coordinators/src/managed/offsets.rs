@@ -39,8 +39,12 @@ impl ManagedGroup {
             return Err(GroupError::UnsupportedVersion);
         }
 
-        let has_owned_all =
-            || request.topics.iter().all(|topic| self.has_owned_since(member, topic, epoch));
+        let has_owned_all = || {
+            request
+                .topics
+                .iter()
+                .all(|topic| self.has_owned_since(member, topic, epoch))
+        };
         let current_epoch = member.current.epoch;
         if (0..=current_epoch).contains(&epoch) && (epoch == current_epoch || has_owned_all()) {
             Ok(())
@@ -54,9 +58,15 @@ impl ManagedGroup {
 
     /// Whether the member has owned all the committed partitions of `topic` since `epoch`. In a streams group, it owns a partition through the active task of a subtopology that reads the topic.
     fn has_owned_since(&self, member: &ManagedMember, topic: &CommitTopic, epoch: i32) -> bool {
-        let CurrentAssignment { assigned, revoking, .. } = &member.current;
-        let subtopologies =
-            self.streams.subtopologies_by_topic.get(topic.topic.as_str()).into_iter().flatten();
+        let CurrentAssignment {
+            assigned, revoking, ..
+        } = &member.current;
+        let subtopologies = self
+            .streams
+            .subtopologies_by_topic
+            .get(topic.topic.as_str())
+            .into_iter()
+            .flatten();
         let subtopologies =
             subtopologies.filter_map(|&index| self.streams.topology.subtopologies.get(index));
         let tasks =
@@ -64,8 +74,10 @@ impl ManagedGroup {
         let sources: Vec<UnitSource> = tasks.chain(topic.topic_id.map(UnitSource::Topic)).collect();
         topic.partitions.iter().all(|committed| {
             sources.iter().any(|source| {
-                let unit =
-                    AssignmentUnit { source: source.clone(), partition: committed.partition };
+                let unit = AssignmentUnit {
+                    source: source.clone(),
+                    partition: committed.partition,
+                };
                 assigned
                     .get(&unit)
                     .or(revoking.get(&unit))
@@ -87,7 +99,10 @@ impl ManagedGroup {
     /// Whether a member reads the topic, so that its offsets have to stay.
     pub(crate) fn is_subscribed(&self, topic: &str) -> bool {
         self.membership.index.topic_subscribers.contains_key(topic)
-            || self.patterns.values().any(|pattern| pattern.is_match(topic))
+            || self
+                .patterns
+                .values()
+                .any(|pattern| pattern.is_match(topic))
             || (!self.is_empty() && self.streams.subtopologies_by_topic.contains_key(topic))
     }
 }

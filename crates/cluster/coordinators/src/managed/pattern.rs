@@ -27,11 +27,16 @@ impl TopicPattern {
             GroupError::InvalidRegularExpression.with_message(message)
         };
         if text.len() > limits::REGEX_BYTES_MAX {
-            return Err(invalid(format!("it is longer than {} bytes", limits::REGEX_BYTES_MAX)));
+            return Err(invalid(format!(
+                "it is longer than {} bytes",
+                limits::REGEX_BYTES_MAX
+            )));
         }
 
         let compile = |text: &str| {
-            let built = RegexBuilder::new(text).size_limit(limits::REGEX_PROGRAM_BYTES_MAX).build();
+            let built = RegexBuilder::new(text)
+                .size_limit(limits::REGEX_PROGRAM_BYTES_MAX)
+                .build();
             built.map_err(|error| invalid(error.to_string()))
         };
         let unquoted = unquote(text);
@@ -39,7 +44,11 @@ impl TopicPattern {
         // Compiled alone first, or `a)(b` would become valid between the anchors.
         compile(&unquoted)?;
         let regex = compile(&format!(r"\A(?:{unquoted})\z"))?;
-        Ok(Self { regex, matched_topics: BTreeSet::new(), last_topics: None })
+        Ok(Self {
+            regex,
+            matched_topics: BTreeSet::new(),
+            last_topics: None,
+        })
     }
 
     pub(super) fn is_match(&self, topic: &str) -> bool {
@@ -49,16 +58,24 @@ impl TopicPattern {
     /// Brings `matched_topics` up to date with the cluster's topics. Only topics that are new since the last call are matched against the expression.
     pub(super) fn update_matches(&mut self, topics: &Arc<dyn Topics>) {
         let last_topics = self.last_topics.replace(Arc::clone(topics));
-        if last_topics.as_ref().is_some_and(|last_topics| last_topics.version() == topics.version())
+        if last_topics
+            .as_ref()
+            .is_some_and(|last_topics| last_topics.version() == topics.version())
         {
             return;
         }
-        self.matched_topics.retain(|name| topics.topic_info(name).is_some());
-        let new_topics = topics
-            .topic_names()
-            .filter(|name| last_topics.as_ref().is_none_or(|last| last.topic_info(name).is_none()));
         self.matched_topics
-            .extend(new_topics.filter(|name| self.regex.is_match(name)).map(Arc::from));
+            .retain(|name| topics.topic_info(name).is_some());
+        let new_topics = topics.topic_names().filter(|name| {
+            last_topics
+                .as_ref()
+                .is_none_or(|last| last.topic_info(name).is_none())
+        });
+        self.matched_topics.extend(
+            new_topics
+                .filter(|name| self.regex.is_match(name))
+                .map(Arc::from),
+        );
     }
 }
 

@@ -24,8 +24,13 @@ impl ManagedGroup {
         member: &str,
         value: Option<Vec<u8>>,
     ) -> CoordinatorRecord {
-        let key = RecordKey { group_type: self.group_type, record_type, group: &self.id, member }
-            .encode();
+        let key = RecordKey {
+            group_type: self.group_type,
+            record_type,
+            group: &self.id,
+            member,
+        }
+        .encode();
         CoordinatorRecord { key, value }
     }
 
@@ -89,8 +94,14 @@ impl ManagedGroup {
 
     /// Cancels the members' timers, and returns the tombstones that delete the group from `__consumer_offsets`. They are in the reverse order of creation, because the tombstone of the group epoch removes the whole group in a replay.
     pub(crate) fn into_tombstones(mut self, timers: &mut Timers) -> Vec<CoordinatorRecord> {
-        self.membership.members.values_mut().for_each(|member| member.cancel_timers(timers));
-        let members = self.membership.iter().flat_map(|member| self.member_tombstones(&member.id));
+        self.membership
+            .members
+            .values_mut()
+            .for_each(|member| member.cancel_timers(timers));
+        let members = self
+            .membership
+            .iter()
+            .flat_map(|member| self.member_tombstones(&member.id));
         members
             .chain(
                 RecordType::OF_GROUP
@@ -107,7 +118,12 @@ impl ManagedGroup {
         key: &RecordKey<'_>,
         value: Option<&[u8]>,
     ) -> Result<(), MalformedRecord> {
-        match (stored_group.as_mut().filter(|group| group.group_type == key.group_type), value) {
+        match (
+            stored_group
+                .as_mut()
+                .filter(|group| group.group_type == key.group_type),
+            value,
+        ) {
             (Some(group), Some(value)) => group.replay_value(key, value)?,
             (None, Some(value)) => {
                 let mut group = Self::new(key.group.into(), key.group_type);

@@ -27,7 +27,9 @@ impl ManagedGroup {
         owned: Option<&AssignmentUnits>,
         target_change: TargetChange,
     ) -> bool {
-        let Some(member) = self.membership.get(id) else { return false };
+        let Some(member) = self.membership.get(id) else {
+            return false;
+        };
         // There is nothing to do if the member is at its target, or has not yet confirmed that it has revoked what it had to.
         if (member.is_reconciled_to(self.target_epoch) && target_change == TargetChange::None)
             || self.may_still_own(owned, &member.current.revoking)
@@ -45,7 +47,10 @@ impl ManagedGroup {
             context,
             id,
             // If the reply is lost, the member comes back with the epoch that it has just sent.
-            CurrentAssignment { previous_epoch: reported_epoch, ..next },
+            CurrentAssignment {
+                previous_epoch: reported_epoch,
+                ..next
+            },
         );
         is_reassigned
     }
@@ -53,7 +58,9 @@ impl ManagedGroup {
     /// Whether the group has to assume that a member still works on one of `units`.
     fn may_still_own(&self, owned: Option<&AssignmentUnits>, units: &UnitEpochs) -> bool {
         self.group_type != GroupType::Share
-            && units.keys().any(|unit| owned.is_none_or(|owned| owned.contains(unit)))
+            && units
+                .keys()
+                .any(|unit| owned.is_none_or(|owned| owned.contains(unit)))
     }
 
     /// Computes a member's next assignment on the way to its target. While it may still own units (partitions or tasks) outside of its target, it has to revoke them. After that it enters the target epoch, and gets those units of its target that no other member holds.
@@ -62,7 +69,11 @@ impl ManagedGroup {
         member: &ManagedMember,
         owned: Option<&AssignmentUnits>,
     ) -> CurrentAssignment {
-        let CurrentAssignment { epoch, previous_epoch, .. } = member.current;
+        let CurrentAssignment {
+            epoch,
+            previous_epoch,
+            ..
+        } = member.current;
         let current_units = member.current.assigned.clone().into_iter();
         let (mut assigned, revoking): (UnitEpochs, UnitEpochs) =
             current_units.partition(|(unit, _)| member.target_assignment.contains(unit));
@@ -82,7 +93,11 @@ impl ManagedGroup {
                 // Only a unit whose offsets are committed needs the epoch in which it was assigned.
                 assigned.insert(
                     unit.clone(),
-                    if self.group_type.commits_offsets_for(&unit.source) { epoch } else { 0 },
+                    if self.group_type.commits_offsets_for(&unit.source) {
+                        epoch
+                    } else {
+                        0
+                    },
                 );
             }
         }
@@ -110,14 +125,18 @@ impl ManagedGroup {
             self.start_rebalance_timeout(context, id);
         }
         // The endpoints for Kafka Streams' interactive queries list the member's partitions.
-        if let Some(member) =
-            self.membership.get(id).filter(|member| member.current.assigned != assignment.assigned)
+        if let Some(member) = self
+            .membership
+            .get(id)
+            .filter(|member| member.current.assigned != assignment.assigned)
         {
             self.streams.invalidate_endpoints_of(&member.profile);
         }
         self.membership.set_current_assignment(id, assignment);
-        let record =
-            self.membership.get(id).map(|member| self.member_record(RecordType::Progress, member));
+        let record = self
+            .membership
+            .get(id)
+            .map(|member| self.member_record(RecordType::Progress, member));
         context.effects.records.extend(record);
     }
 }

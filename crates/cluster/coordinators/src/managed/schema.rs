@@ -66,7 +66,9 @@ impl<'a> RecordKey<'a> {
     pub(crate) fn decode(bytes: &'a [u8]) -> Result<Option<Self>, MalformedRecord> {
         let mut reader = Reader::new(bytes);
         let key_version = reader.i16()?;
-        let record_types = RecordType::OF_MEMBER.into_iter().chain(RecordType::OF_GROUP);
+        let record_types = RecordType::OF_MEMBER
+            .into_iter()
+            .chain(RecordType::OF_GROUP);
         let mut candidates = record_types.flat_map(|candidate| {
             [GroupType::Consumer, GroupType::Share, GroupType::Streams]
                 .map(|group_type| (group_type, candidate))
@@ -78,14 +80,26 @@ impl<'a> RecordKey<'a> {
         };
 
         let group = reader.string()?;
-        let member =
-            if RecordType::OF_MEMBER.contains(&record_type) { reader.string()? } else { "" };
-        Ok(Some(Self { group_type, record_type, group, member }))
+        let member = if RecordType::OF_MEMBER.contains(&record_type) {
+            reader.string()?
+        } else {
+            ""
+        };
+        Ok(Some(Self {
+            group_type,
+            record_type,
+            group,
+            member,
+        }))
     }
 
     /// Encodes the key of a record in `__consumer_offsets`: the number of its type, the group id and, in a record about a member, the member id.
     pub(super) fn encode(&self) -> Vec<u8> {
-        let mut out = self.record_type.key_version(self.group_type).to_be_bytes().to_vec();
+        let mut out = self
+            .record_type
+            .key_version(self.group_type)
+            .to_be_bytes()
+            .to_vec();
         put_string(&mut out, self.group);
         if RecordType::OF_MEMBER.contains(&self.record_type) {
             put_string(&mut out, self.member);
@@ -134,7 +148,12 @@ pub(super) fn value_reader(value: &[u8]) -> Result<Reader<'_>, MalformedRecord> 
 
 /// Encodes the record value with a member's metadata and subscription. Its fields depend on the kind of group.
 pub(super) fn encode_profile(group_type: GroupType, profile: &MemberProfile) -> Vec<u8> {
-    let MemberProfile { subscription, process, rebalance_timeout_ms, .. } = profile;
+    let MemberProfile {
+        subscription,
+        process,
+        rebalance_timeout_ms,
+        ..
+    } = profile;
     encode_value(|out| {
         if group_type != GroupType::Share {
             profile.instance_id.put(out);
@@ -160,14 +179,28 @@ pub(super) fn decode_profile(
     group_type: GroupType,
     reader: &mut Reader<'_>,
 ) -> Result<MemberProfile, MalformedRecord> {
-    let instance_id = if group_type == GroupType::Share { None } else { get(reader)? };
+    let instance_id = if group_type == GroupType::Share {
+        None
+    } else {
+        get(reader)?
+    };
     let (rack_id, client_id, client_host) = get(reader)?;
-    let mut profile =
-        MemberProfile { instance_id, rack_id, client_id, client_host, ..MemberProfile::default() };
+    let mut profile = MemberProfile {
+        instance_id,
+        rack_id,
+        client_id,
+        client_host,
+        ..MemberProfile::default()
+    };
     if group_type == GroupType::Streams {
         let process = &mut profile.process;
         profile.rebalance_timeout_ms = get(reader)?;
-        (process.topology_epoch, process.id, process.endpoint, process.tags) = get(reader)?;
+        (
+            process.topology_epoch,
+            process.id,
+            process.endpoint,
+            process.tags,
+        ) = get(reader)?;
     } else {
         profile.subscription.names = sorted_names(get::<Vec<_>>(reader)?);
     }
@@ -176,8 +209,9 @@ pub(super) fn decode_profile(
         profile.subscription.regex =
             get::<Option<Arc<str>>>(reader)?.filter(|regex| !regex.is_empty());
         (profile.rebalance_timeout_ms, profile.assignor) = get(reader)?;
-        profile.classic =
-            get::<TaggedField<(u8, ClassicMetadata)>>(reader)?.0.map(|(_, classic)| classic);
+        profile.classic = get::<TaggedField<(u8, ClassicMetadata)>>(reader)?
+            .0
+            .map(|(_, classic)| classic);
     }
     Ok(profile)
 }
@@ -197,7 +231,9 @@ fn put_units<'a>(
     let mut standby = PartitionLists::new();
     let mut epochs = unit_epochs.map(|unit_epochs| unit_epochs.values().copied());
     for (source, partitions) in AssignmentUnit::group_by_source(units) {
-        let epochs = epochs.as_mut().map(|epochs| epochs.take(partitions.len()).collect());
+        let epochs = epochs
+            .as_mut()
+            .map(|epochs| epochs.take(partitions.len()).collect());
         let epochs: TaggedField<_> =
             TaggedField(epochs.filter(|_| group_type.commits_offsets_for(source)));
         match source.clone() {
@@ -229,7 +265,9 @@ fn get_units(
             0
         });
         unit_epochs.extend(
-            source.units(partitions).zip(epochs.0.into_iter().flatten().chain(default_epochs)),
+            source
+                .units(partitions)
+                .zip(epochs.0.into_iter().flatten().chain(default_epochs)),
         );
     };
 
@@ -263,7 +301,11 @@ pub(super) fn decode_target(
 
 /// The numbers of the states stable, revoking and waiting.
 fn member_state_codes(group_type: GroupType) -> [i8; 3] {
-    if group_type == GroupType::Streams { [1, 2, 3] } else { [0, 1, 2] }
+    if group_type == GroupType::Streams {
+        [1, 2, 3]
+    } else {
+        [0, 1, 2]
+    }
 }
 
 /// Encodes the record value with a member's current assignment: its epochs, its state, and what it owns or has to revoke.
@@ -272,16 +314,29 @@ pub(super) fn encode_current_assignment(
     assignment: &CurrentAssignment,
 ) -> Vec<u8> {
     let [stable, revoking, waiting] = member_state_codes(group_type);
-    let state = match (assignment.revoking.is_empty(), assignment.has_unreleased_units) {
+    let state = match (
+        assignment.revoking.is_empty(),
+        assignment.has_unreleased_units,
+    ) {
         (false, _) => revoking,
         (true, true) => waiting,
         (true, false) => stable,
     };
     encode_value(|out| {
         put!(out; assignment.epoch, assignment.previous_epoch, state);
-        put_units(out, group_type, assignment.assigned.keys(), Some(&assignment.assigned));
+        put_units(
+            out,
+            group_type,
+            assignment.assigned.keys(),
+            Some(&assignment.assigned),
+        );
         if group_type != GroupType::Share {
-            put_units(out, group_type, assignment.revoking.keys(), Some(&assignment.revoking));
+            put_units(
+                out,
+                group_type,
+                assignment.revoking.keys(),
+                Some(&assignment.revoking),
+            );
         }
         NO_TAGS.put(out);
     })
@@ -302,7 +357,13 @@ pub(super) fn decode_current_assignment(
     let [stable, ..] = member_state_codes(group_type);
     // A member that is neither stable nor revoking waits for other members to release partitions or tasks.
     let has_unreleased_units = state != stable && revoking.is_empty();
-    Ok(CurrentAssignment { epoch, previous_epoch, assigned, revoking, has_unreleased_units })
+    Ok(CurrentAssignment {
+        epoch,
+        previous_epoch,
+        assigned,
+        revoking,
+        has_unreleased_units,
+    })
 }
 
 pub(super) fn encode_topology(topology: &Topology) -> Vec<u8> {
@@ -321,7 +382,12 @@ pub(super) fn encode_share_topics<'a>(topics: impl Iterator<Item = &'a ShareTopi
     };
     let topics: UsedTopics = topics
         .map(|topic| {
-            (topic.id, topic.name.clone(), (0..topic.partitions).collect(), recovery(topic))
+            (
+                topic.id,
+                topic.name.clone(),
+                (0..topic.partitions).collect(),
+                recovery(topic),
+            )
         })
         .collect();
     encode_value(|out| put!(out; UsedTopics::new(), topics, UsedTopics::new(), NO_TAGS))
@@ -334,19 +400,22 @@ pub(super) fn decode_share_topics(
     reader: &mut Reader<'_>,
 ) -> Result<Vec<ShareTopic>, MalformedRecord> {
     let (initializing, initialized): (UsedTopics, UsedTopics) = get(reader)?;
-    let topics = initialized.into_iter().chain(initializing).map(|(id, name, partitions, tag)| {
-        let state_recovery = records::LeaderEpoch(tag.0.unwrap_or(0));
-        let last_partition = partitions.into_iter().max().unwrap_or(-1);
-        // No record can list more partitions, so a higher index means that this one is damaged.
-        let is_plausible = last_partition < crate::limits::SHARE_PARTITIONS_MAX;
-        is_plausible
-            .then(|| ShareTopic {
-                id,
-                name,
-                partitions: last_partition + 1,
-                state_recovery_epoch: state_recovery,
-            })
-            .ok_or(MalformedRecord::OutOfRange)
-    });
+    let topics = initialized
+        .into_iter()
+        .chain(initializing)
+        .map(|(id, name, partitions, tag)| {
+            let state_recovery = records::LeaderEpoch(tag.0.unwrap_or(0));
+            let last_partition = partitions.into_iter().max().unwrap_or(-1);
+            // No record can list more partitions, so a higher index means that this one is damaged.
+            let is_plausible = last_partition < crate::limits::SHARE_PARTITIONS_MAX;
+            is_plausible
+                .then(|| ShareTopic {
+                    id,
+                    name,
+                    partitions: last_partition + 1,
+                    state_recovery_epoch: state_recovery,
+                })
+                .ok_or(MalformedRecord::OutOfRange)
+        });
     topics.collect()
 }

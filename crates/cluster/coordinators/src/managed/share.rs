@@ -36,10 +36,16 @@ impl ManagedGroup {
             }
         }
 
-        let topics =
-            self.share_topics.values().filter(|topic| view.topics.topic_name(topic.id).is_some());
+        let topics = self
+            .share_topics
+            .values()
+            .filter(|topic| view.topics.topic_name(topic.id).is_some());
         let topics = topics.cloned().collect();
-        Ok(ShareTopics { epoch: self.epoch, is_empty: self.is_empty(), topics })
+        Ok(ShareTopics {
+            epoch: self.epoch,
+            is_empty: self.is_empty(),
+            topics,
+        })
     }
 
     /// Records that the share group uses the topics in `topic_infos`, before their partitions are assigned.
@@ -67,9 +73,10 @@ impl ManagedGroup {
         // Remember the last unclean election of the group's state partition. After a later one, missing state may have been lost.
         let state_recovery_epoch = view.topics.last_share_state_recovery_epoch(&self.id);
         for topic @ ShareTopic { partitions, .. } in topics {
-            let entry = share_topics
-                .entry(topic.id)
-                .or_insert(ShareTopic { state_recovery_epoch, ..topic });
+            let entry = share_topics.entry(topic.id).or_insert(ShareTopic {
+                state_recovery_epoch,
+                ..topic
+            });
             entry.partitions = entry.partitions.max(partitions);
         }
 

@@ -22,7 +22,12 @@ impl ShareTopic {
     /// A topic to add.
     #[must_use]
     pub fn new(id: [u8; 16], name: Arc<str>, partitions: i32) -> ShareTopic {
-        ShareTopic { id, name, partitions, state_recovery_epoch: LeaderEpoch::ZERO }
+        ShareTopic {
+            id,
+            name,
+            partitions,
+            state_recovery_epoch: LeaderEpoch::ZERO,
+        }
     }
 }
 

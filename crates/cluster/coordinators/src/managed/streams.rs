@@ -68,9 +68,13 @@ impl ManagedGroup {
     /// Remembers the fields of a streams heartbeat that are not stored in records: a shutdown request and the task offsets.
     pub(super) fn update_streams_fields(&mut self, request: &Heartbeat) {
         let member_count = self.membership.members.len();
-        let Some(member) = self.membership.members.get_mut(&request.member_id) else { return };
+        let Some(member) = self.membership.members.get_mut(&request.member_id) else {
+            return;
+        };
         if request.streams.shutdown {
-            self.streams.shutdown_requested_by.get_or_insert_with(|| Arc::clone(&member.id));
+            self.streams
+                .shutdown_requested_by
+                .get_or_insert_with(|| Arc::clone(&member.id));
         }
         if let Some(offsets) = &request.streams.task_offsets {
             member.task_offsets = self.streams.filter_task_offsets(offsets, member_count);
@@ -108,7 +112,10 @@ impl ManagedGroup {
         }
 
         if self.epoch > self.target_epoch {
-            add_status(Status::AssignmentDelayed, "the assignor waits for more members".to_owned());
+            add_status(
+                Status::AssignmentDelayed,
+                "the assignor waits for more members".to_owned(),
+            );
         }
         if let Some(id) = &streams.shutdown_requested_by {
             add_status(
@@ -117,17 +124,23 @@ impl ManagedGroup {
             );
         }
 
-        reply.statuses.extend(streams.layout.blocking_status.clone());
+        reply
+            .statuses
+            .extend(streams.layout.blocking_status.clone());
         if !streams.layout.missing_topics.is_empty() && context.now >= streams.next_topic_creation {
             streams.next_topic_creation = context.deadline_after(limits::TOPIC_CREATION_INTERVAL);
-            reply.topics_to_create.clone_from(&streams.layout.missing_topics);
+            reply
+                .topics_to_create
+                .clone_from(&streams.layout.missing_topics);
         }
 
         reply.endpoints_epoch = streams.endpoints_epoch;
         if !had_endpoints || request.streams.endpoints_epoch != streams.endpoints_epoch {
             if streams.endpoints.is_none() {
-                let endpoints =
-                    self.membership.iter().filter_map(|member| streams.endpoint_partitions(member));
+                let endpoints = self
+                    .membership
+                    .iter()
+                    .filter_map(|member| streams.endpoint_partitions(member));
                 streams.endpoints = Some(endpoints.collect());
             }
             reply.endpoints.clone_from(&streams.endpoints);

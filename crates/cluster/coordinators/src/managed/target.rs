@@ -33,15 +33,20 @@ impl ManagedGroup {
                 .assignor_inputs
                 .as_ref()
                 .is_some_and(|inputs| inputs.group_config == view.group_config);
-        let has_same_topics =
-            self.assignor_inputs.as_ref().is_some_and(|inputs| inputs.topics_version == version);
+        let has_same_topics = self
+            .assignor_inputs
+            .as_ref()
+            .is_some_and(|inputs| inputs.topics_version == version);
         if (is_current && has_same_topics) || context.now < self.next_assignment_time {
             return Ok(());
         }
 
         let topic_infos = self.subscribed_topic_infos(view);
         if !is_current
-            || self.assignor_inputs.as_ref().is_none_or(|inputs| inputs.topic_infos != topic_infos)
+            || self
+                .assignor_inputs
+                .as_ref()
+                .is_none_or(|inputs| inputs.topic_infos != topic_infos)
         {
             let member_hundreds =
                 u32::try_from(self.membership.members.len() / 100).unwrap_or(u32::MAX);
@@ -61,8 +66,13 @@ impl ManagedGroup {
 
     /// The id and size of every existing topic that the group reads by name, by regular expression or through its topology.
     fn subscribed_topic_infos(&mut self, view: &ClusterView) -> TopicInfos {
-        self.patterns.values_mut().for_each(|pattern| pattern.update_matches(&view.topics));
-        let matched = self.patterns.values().flat_map(|pattern| &pattern.matched_topics);
+        self.patterns
+            .values_mut()
+            .for_each(|pattern| pattern.update_matches(&view.topics));
+        let matched = self
+            .patterns
+            .values()
+            .flat_map(|pattern| &pattern.matched_topics);
         let names = self
             .membership
             .index
@@ -70,7 +80,9 @@ impl ManagedGroup {
             .keys()
             .chain(matched)
             .chain(self.streams.subtopologies_by_topic.keys());
-        names.filter_map(|name| Some((Arc::clone(name), view.topics.topic_info(name)?))).collect()
+        names
+            .filter_map(|name| Some((Arc::clone(name), view.topics.topic_info(name)?)))
+            .collect()
     }
 
     /// Runs the group's assignor over the topics in `topic_infos`, and writes a record for each member whose target assignment has changed.
@@ -101,8 +113,9 @@ impl ManagedGroup {
             .iter()
             .zip(targets)
             .filter(|(member, new_target)| member.target_assignment != *new_target);
-        let changed: Vec<(Arc<str>, AssignmentUnits)> =
-            changed.map(|(member, new_target)| (member.id.clone(), new_target)).collect();
+        let changed: Vec<(Arc<str>, AssignmentUnits)> = changed
+            .map(|(member, new_target)| (member.id.clone(), new_target))
+            .collect();
         for (_, target) in &changed {
             schema::check_record_size(
                 context.config,
@@ -155,7 +168,13 @@ impl ManagedGroup {
                 .count()
         };
         // `max_by_key` returns the last maximum, so reverse the list to prefer the first.
-        group_config.assignors.iter().copied().rev().max_by_key(votes).unwrap_or(Assignor::Uniform)
+        group_config
+            .assignors
+            .iter()
+            .copied()
+            .rev()
+            .max_by_key(votes)
+            .unwrap_or(Assignor::Uniform)
     }
 
     /// Groups the topics into pools, each with the topics that have the same subscribers. A subscriber is an index into `members`. Members with equal subscriptions form a class, and are looked at together.
@@ -166,14 +185,22 @@ impl ManagedGroup {
     ) -> Vec<TopicPool> {
         let mut classes: BTreeMap<&Subscription, Vec<usize>> = BTreeMap::new();
         for (member_index, member) in members.iter().enumerate() {
-            classes.entry(&member.profile.subscription).or_default().push(member_index);
+            classes
+                .entry(&member.profile.subscription)
+                .or_default()
+                .push(member_index);
         }
 
         let mut classes_by_topic: BTreeMap<&Arc<str>, BTreeSet<usize>> = BTreeMap::new();
         for (class, subscription) in classes.keys().enumerate() {
-            let pattern = subscription.regex.iter().filter_map(|text| self.patterns.get(text));
-            for name in
-                subscription.names.iter().chain(pattern.flat_map(|pattern| &pattern.matched_topics))
+            let pattern = subscription
+                .regex
+                .iter()
+                .filter_map(|text| self.patterns.get(text));
+            for name in subscription
+                .names
+                .iter()
+                .chain(pattern.flat_map(|pattern| &pattern.matched_topics))
             {
                 classes_by_topic.entry(name).or_default().insert(class);
             }
@@ -191,10 +218,16 @@ impl ManagedGroup {
 
         let member_indexes: Vec<&Vec<usize>> = classes.values().collect();
         let pool = |(classes, sources): (BTreeSet<usize>, _)| {
-            let mut member_indexes: Vec<usize> =
-                classes.iter().flat_map(|&class| member_indexes[class]).copied().collect();
+            let mut member_indexes: Vec<usize> = classes
+                .iter()
+                .flat_map(|&class| member_indexes[class])
+                .copied()
+                .collect();
             member_indexes.sort_unstable();
-            TopicPool { member_indexes, sources }
+            TopicPool {
+                member_indexes,
+                sources,
+            }
         };
         let mut pools: Vec<TopicPool> = topics.into_iter().map(pool).collect();
 

@@ -13,11 +13,18 @@ impl ManagedGroup {
     pub(crate) fn check(&self) {
         assert!(self.target_epoch <= self.epoch);
         assert_eq!(self.membership.index, self.membership.build_index());
-        assert!(self.patterns.keys().eq(self.membership.index.regexes.keys()));
+        assert!(
+            self.patterns
+                .keys()
+                .eq(self.membership.index.regexes.keys())
+        );
         for member in self.membership.iter() {
             let id = &member.id;
             let progress = &member.current;
-            assert!(progress.epoch <= self.target_epoch, "{id} is ahead of the target");
+            assert!(
+                progress.epoch <= self.target_epoch,
+                "{id} is ahead of the target"
+            );
             assert!(member.session_timer.is_armed(), "{id} lives forever");
             assert!(
                 progress.revoking.is_empty() || member.rebalance_timer.is_armed(),
@@ -29,7 +36,11 @@ impl ManagedGroup {
 
 impl fmt::Display for RecordKey<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let owner = if self.member.is_empty() { self.group } else { self.member };
+        let owner = if self.member.is_empty() {
+            self.group
+        } else {
+            self.member
+        };
         write!(f, "{:?}({owner})", self.record_type)
     }
 }

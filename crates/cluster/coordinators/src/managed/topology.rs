@@ -78,11 +78,17 @@ pub(super) struct TopologyLayout {
 
 impl Subtopology {
     pub(super) fn inputs(&self) -> impl Iterator<Item = &Arc<str>> {
-        self.sources.iter().chain(self.repartition_sources.iter().map(|topic| &topic.name))
+        self.sources
+            .iter()
+            .chain(self.repartition_sources.iter().map(|topic| &topic.name))
     }
 
     pub(super) fn task_count(&self, partition_counts: &PartitionCounts) -> i32 {
-        self.inputs().filter_map(|name| partition_counts.get(name)).copied().max().unwrap_or(0)
+        self.inputs()
+            .filter_map(|name| partition_counts.get(name))
+            .copied()
+            .max()
+            .unwrap_or(0)
     }
 
     /// Gives the repartition topics of a join the partition count of the topics that they are joined with. Only topics without a configured count are changed; if all are such, they get their largest count. Fails with a message if fixed counts differ.
@@ -103,9 +109,14 @@ impl Subtopology {
             .collect();
         let size = fixed.first().map(|&(_, size)| size);
         if fixed.iter().any(|&(_, other)| Some(other) != size) {
-            let topics =
-                join_first_items(fixed.iter().map(|(name, size)| format!("{name} has {size}")));
-            return Err(format!("joined topics need the same number of partitions: {topics}"));
+            let topics = join_first_items(
+                fixed
+                    .iter()
+                    .map(|(name, size)| format!("{name} has {size}")),
+            );
+            return Err(format!(
+                "joined topics need the same number of partitions: {topics}"
+            ));
         }
         if let Some(size) = size.or(unconfigured
             .iter()
@@ -113,8 +124,11 @@ impl Subtopology {
             .copied()
             .max())
         {
-            partition_counts
-                .extend(unconfigured.iter().map(|topic| (Arc::clone(&topic.name), size)));
+            partition_counts.extend(
+                unconfigured
+                    .iter()
+                    .map(|topic| (Arc::clone(&topic.name), size)),
+            );
         }
         Ok(())
     }
@@ -123,8 +137,13 @@ impl Subtopology {
 impl Topology {
     /// Every topic that it names.
     pub fn topic_names(&self) -> impl Iterator<Item = &Arc<str>> {
-        let sinks = self.subtopologies.iter().flat_map(|sub| &sub.repartition_sinks);
-        self.source_topics().chain(sinks).chain(self.internal_topics().map(|topic| &topic.name))
+        let sinks = self
+            .subtopologies
+            .iter()
+            .flat_map(|sub| &sub.repartition_sinks);
+        self.source_topics()
+            .chain(sinks)
+            .chain(self.internal_topics().map(|topic| &topic.name))
     }
 
     fn source_topics(&self) -> impl Iterator<Item = &Arc<str>> {
@@ -133,7 +152,10 @@ impl Topology {
 
     fn internal_topics(&self) -> impl Iterator<Item = &InternalTopic> {
         self.subtopologies.iter().flat_map(|subtopology| {
-            subtopology.repartition_sources.iter().chain(&subtopology.changelogs)
+            subtopology
+                .repartition_sources
+                .iter()
+                .chain(&subtopology.changelogs)
         })
     }
 
@@ -141,7 +163,11 @@ impl Topology {
     pub(super) fn validate(&self) -> Result<(), DetailedGroupError> {
         let invalid =
             |message: String| Err(GroupError::StreamsInvalidTopology.with_message(message));
-        if self.subtopologies.iter().any(|subtopology| !subtopology.source_regexes.is_empty()) {
+        if self
+            .subtopologies
+            .iter()
+            .any(|subtopology| !subtopology.source_regexes.is_empty())
+        {
             let message =
                 "a streams group cannot read topics by pattern; use group.protocol=classic";
             return Err(GroupError::InvalidRequest.with_message(message));
@@ -156,7 +182,9 @@ impl Topology {
 
         // Any partition count will do to find the repartition topics that a source topic feeds.
         let partition_counts = self.propagate_partition_counts(
-            self.source_topics().map(|name| (Arc::clone(name), 1)).collect(),
+            self.source_topics()
+                .map(|name| (Arc::clone(name), 1))
+                .collect(),
         );
         let mut ids = BTreeSet::new();
         for subtopology in &self.subtopologies {
@@ -170,9 +198,16 @@ impl Topology {
                     "has an id that is too long or not unique"
                 } else if subtopology.inputs().next().is_none() {
                     "reads no topic"
-                } else if subtopology.inputs().any(|name| !partition_counts.contains_key(name)) {
+                } else if subtopology
+                    .inputs()
+                    .any(|name| !partition_counts.contains_key(name))
+                {
                     "reads a repartition topic that no source topic feeds"
-                } else if subtopology.changelogs.iter().any(|topic| topic.partitions != 0) {
+                } else if subtopology
+                    .changelogs
+                    .iter()
+                    .any(|topic| topic.partitions != 0)
+                {
                     "sets the number of partitions of a changelog"
                 } else if subtopology.copartitions.iter().any(is_dangling) {
                     "joins a topic that it does not read"
@@ -200,14 +235,19 @@ impl Topology {
         let configured = self.internal_topics().filter(|topic| topic.partitions > 0);
         partition_counts
             .extend(configured.map(|topic| (Arc::clone(&topic.name), topic.partitions)));
-        let mut frontier: BTreeSet<_> =
-            partition_counts.iter().map(|(name, &count)| (count, name.clone())).collect();
+        let mut frontier: BTreeSet<_> = partition_counts
+            .iter()
+            .map(|(name, &count)| (count, name.clone()))
+            .collect();
         let readers = self.subtopologies_by_topic();
 
         let mut visited = BTreeSet::new();
         while let Some((count, name)) = frontier.pop_last() {
-            let reached =
-                readers.get(&name).into_iter().flatten().filter(|&&index| visited.insert(index));
+            let reached = readers
+                .get(&name)
+                .into_iter()
+                .flatten()
+                .filter(|&&index| visited.insert(index));
             for sink in reached.flat_map(|&index| &self.subtopologies[index].repartition_sinks) {
                 if !partition_counts.contains_key(sink) {
                     partition_counts.insert(Arc::clone(sink), count);
@@ -224,8 +264,10 @@ impl Topology {
             blocking_status: Some((status, detail)),
             ..TopologyLayout::default()
         };
-        let missing_sources: BTreeSet<_> =
-            self.source_topics().filter(|name| topics.topic_info(name).is_none()).collect();
+        let missing_sources: BTreeSet<_> = self
+            .source_topics()
+            .filter(|name| topics.topic_info(name).is_none())
+            .collect();
         if !missing_sources.is_empty() {
             let detail = format!(
                 "these source topics do not exist: {}",
@@ -241,8 +283,9 @@ impl Topology {
     /// Fails with a message if a topic has the wrong number of partitions, or if there are too many tasks.
     fn compute_layout(&self, topics: &dyn Topics) -> Result<TopologyLayout, String> {
         let actual_count = |name: &str| topics.topic_info(name).map(|info| info.partitions);
-        let sources =
-            self.source_topics().filter_map(|name| Some((Arc::clone(name), actual_count(name)?)));
+        let sources = self
+            .source_topics()
+            .filter_map(|name| Some((Arc::clone(name), actual_count(name)?)));
         let mut partition_counts = self.propagate_partition_counts(sources.collect());
         for subtopology in &self.subtopologies {
             subtopology.copartitions.iter().try_for_each(|join| {
@@ -255,7 +298,9 @@ impl Topology {
             let count = subtopology.task_count(&partition_counts);
             task_total += (0..count).len();
             for changelog in &subtopology.changelogs {
-                let size = partition_counts.entry(Arc::clone(&changelog.name)).or_default();
+                let size = partition_counts
+                    .entry(Arc::clone(&changelog.name))
+                    .or_default();
                 *size = count.max(*size);
             }
         }
@@ -278,7 +323,13 @@ impl Topology {
                         "topic {name} has {size} partitions and needs {partitions}"
                     ));
                 }
-                None => missing.extend([(name, InternalTopic { partitions, ..topic.clone() })]),
+                None => missing.extend([(
+                    name,
+                    InternalTopic {
+                        partitions,
+                        ..topic.clone()
+                    },
+                )]),
             }
         }
 
@@ -298,12 +349,18 @@ impl Topology {
 }
 
 fn select_by_index<'a, T>(items: &'a [T], indexes: &[i16]) -> impl Iterator<Item = Option<&'a T>> {
-    indexes.iter().map(|&index| items.get(usize::try_from(index).ok()?))
+    indexes
+        .iter()
+        .map(|&index| items.get(usize::try_from(index).ok()?))
 }
 
 /// The first few items, for a message.
 fn join_first_items(mut items: impl Iterator<Item = impl ToString>) -> String {
-    let mut texts: Vec<String> = items.by_ref().take(10).map(|item| item.to_string()).collect();
+    let mut texts: Vec<String> = items
+        .by_ref()
+        .take(10)
+        .map(|item| item.to_string())
+        .collect();
     texts.extend(items.next().map(|_| "and more".to_owned()));
     texts.join(", ")
 }

@@ -27,7 +27,9 @@ pub(crate) struct MemberListKey<'a> {
 impl MemberListKey<'_> {
     /// `None` for a key of another type.
     pub(crate) fn decode(key: &[u8]) -> Result<Option<MemberListKey<'_>>, MalformedRecord> {
-        let Some(rest) = key.strip_prefix(&KEY_TYPE) else { return Ok(None) };
+        let Some(rest) = key.strip_prefix(&KEY_TYPE) else {
+            return Ok(None);
+        };
         let (group, entry) = postcard::from_bytes(rest).map_err(|_| MalformedRecord::Truncated)?;
         Ok(Some(MemberListKey { group, entry }))
     }
@@ -42,7 +44,10 @@ pub(super) fn entry_record(
     entry: &Entry,
     value: &impl Serialize,
 ) -> CoordinatorRecord {
-    CoordinatorRecord { value: postcard::to_stdvec(value).ok(), ..entry_tombstone(group, entry) }
+    CoordinatorRecord {
+        value: postcard::to_stdvec(value).ok(),
+        ..entry_tombstone(group, entry)
+    }
 }
 
 pub(super) fn entry_tombstone(group: &str, entry: &Entry) -> CoordinatorRecord {

@@ -37,7 +37,8 @@ impl Coordinator {
     fn fail_over(&mut self) {
         self.shard = GroupShard::new(GroupConfig::default());
         for record in &self.log {
-            self.shard.replay(&record.key, record.value.as_deref(), None);
+            self.shard
+                .replay(&record.key, record.value.as_deref(), None);
         }
         assert_eq!(self.shard.replay_counts().applied, self.log.len() as u64);
         self.shard.finish_loading(self.now);
@@ -46,18 +47,24 @@ impl Coordinator {
     fn wait(&mut self, seconds: u64) {
         for _ in 0..seconds {
             self.now += Duration::from_secs(1);
-            self.log.extend(self.shard.tick(self.now, self.wall).records);
+            self.log
+                .extend(self.shard.tick(self.now, self.wall).records);
         }
     }
 
     fn ask(&mut self, request: GroupRequest) -> GroupReply {
-        let mut effects = self.shard.handle(self.now, self.wall, RequestToken(1), request);
+        let mut effects = self
+            .shard
+            .handle(self.now, self.wall, RequestToken(1), request);
         self.log.append(&mut effects.records);
         effects.replies.pop().unwrap().1
     }
 
     fn try_call(&mut self, call: MemberListRequest) -> Result<MemberListResponse, GroupError> {
-        match self.ask(GroupRequest::MemberList { group_id: "g".into(), call: Box::new(call) }) {
+        match self.ask(GroupRequest::MemberList {
+            group_id: "g".into(),
+            call: Box::new(call),
+        }) {
             GroupReply::MemberList(outcome) => outcome,
             other => panic!("{other:?}"),
         }
@@ -68,11 +75,17 @@ impl Coordinator {
     }
 
     fn members(&mut self) -> Vec<String> {
-        self.call(MemberListRequest::Members).members.iter().map(|it| it.id.to_string()).collect()
+        self.call(MemberListRequest::Members)
+            .members
+            .iter()
+            .map(|it| it.id.to_string())
+            .collect()
     }
 
     fn locks(&mut self, client: &str) -> bool {
-        self.call(MemberListRequest::Lock(client.into(), vec![queue()])).locked == [queue()]
+        self.call(MemberListRequest::Lock(client.into(), vec![queue()]))
+            .locked
+            == [queue()]
     }
 }
 
@@ -81,8 +94,15 @@ fn queue() -> RocketMqQueue {
 }
 
 fn attendance(id: &str, connection: u64) -> MemberRegistration {
-    let member = Member { id: id.into(), host: "h".into(), profile: "p".into() };
-    let filter = Filter { is_sql: false, text: id.into() };
+    let member = Member {
+        id: id.into(),
+        host: "h".into(),
+        profile: "p".into(),
+    };
+    let filter = Filter {
+        is_sql: false,
+        text: id.into(),
+    };
     let filters = vec![("t".into(), filter)];
     MemberRegistration {
         member,
@@ -97,7 +117,11 @@ fn attendance(id: &str, connection: u64) -> MemberRegistration {
 #[test]
 fn members_and_their_filters_outlive_a_failover_until_nobody_vouches_for_them() {
     let mut coordinator = Coordinator::new();
-    assert!(coordinator.call(MemberListRequest::Register(attendance("b", 2))).is_changed);
+    assert!(
+        coordinator
+            .call(MemberListRequest::Register(attendance("b", 2)))
+            .is_changed
+    );
     coordinator.call(MemberListRequest::Register(attendance("a", 1)));
     coordinator.wait(39);
     coordinator.fail_over();
@@ -123,7 +147,11 @@ fn members_and_their_filters_outlive_a_failover_until_nobody_vouches_for_them() 
     assert_eq!(coordinator.members(), ["a"]);
     coordinator.wait(30);
     coordinator.fail_over();
-    assert_eq!(coordinator.shard.group_count(), 0, "every record has its tombstone");
+    assert_eq!(
+        coordinator.shard.group_count(),
+        0,
+        "every record has its tombstone"
+    );
 }
 
 #[test]
@@ -135,8 +163,16 @@ fn an_old_connection_neither_removes_a_member_nor_takes_it_back() {
         is_renewal: true,
         ..attendance("a", 1)
     }));
-    assert!(!coordinator.call(MemberListRequest::Leave("a".into(), 1)).is_changed);
-    assert!(coordinator.call(MemberListRequest::Leave("a".into(), 2)).is_changed);
+    assert!(
+        !coordinator
+            .call(MemberListRequest::Leave("a".into(), 1))
+            .is_changed
+    );
+    assert!(
+        coordinator
+            .call(MemberListRequest::Leave("a".into(), 2))
+            .is_changed
+    );
 }
 
 #[test]
@@ -161,7 +197,9 @@ fn a_lock_has_one_holder_through_a_failover() {
 #[test]
 fn a_group_with_members_is_not_deleted_and_a_deleted_one_leaves_no_lock() {
     let mut coordinator = Coordinator::new();
-    let delete = || GroupRequest::Delete { group_id: "g".into() };
+    let delete = || GroupRequest::Delete {
+        group_id: "g".into(),
+    };
     coordinator.call(MemberListRequest::Register(attendance("a", 1)));
     coordinator.call(MemberListRequest::Commit(vec![Commit {
         queue: queue(),
@@ -170,7 +208,10 @@ fn a_group_with_members_is_not_deleted_and_a_deleted_one_leaves_no_lock() {
     }]));
     assert!(coordinator.locks("a"));
     assert_eq!(coordinator.shard.offset_count(), 1);
-    assert_eq!(coordinator.ask(delete()), GroupReply::Delete(Err(GroupError::NonEmptyGroup)));
+    assert_eq!(
+        coordinator.ask(delete()),
+        GroupReply::Delete(Err(GroupError::NonEmptyGroup))
+    );
 
     coordinator.call(MemberListRequest::Leave("a".into(), 1));
     assert_eq!(coordinator.ask(delete()), GroupReply::Delete(Ok(())));
@@ -181,7 +222,10 @@ fn a_group_with_members_is_not_deleted_and_a_deleted_one_leaves_no_lock() {
 #[test]
 fn a_guest_creates_no_group_and_gets_no_partition_of_the_members() {
     let mut coordinator = Coordinator::new();
-    let guest = MemberRegistration { is_observer: true, ..attendance("a", 1) };
+    let guest = MemberRegistration {
+        is_observer: true,
+        ..attendance("a", 1)
+    };
     assert_eq!(
         coordinator.try_call(MemberListRequest::Register(guest.clone())),
         Err(GroupError::GroupIdNotFound)
@@ -192,33 +236,59 @@ fn a_guest_creates_no_group_and_gets_no_partition_of_the_members() {
     let stored = coordinator.log.len();
     assert_eq!(
         coordinator.call(MemberListRequest::Register(guest)),
-        MemberListResponse { is_changed: false, ..joined }
+        MemberListResponse {
+            is_changed: false,
+            ..joined
+        }
     );
     assert_eq!(coordinator.members(), ["b"]);
     assert_eq!(
-        (coordinator.call(MemberListRequest::Filters), coordinator.log.len()),
+        (
+            coordinator.call(MemberListRequest::Filters),
+            coordinator.log.len()
+        ),
         (filters, stored)
     );
-    assert_eq!(&*coordinator.call(MemberListRequest::Observers).members[0].id, "a");
+    assert_eq!(
+        &*coordinator.call(MemberListRequest::Observers).members[0].id,
+        "a"
+    );
 
-    let same_id =
-        MemberListRequest::Register(MemberRegistration { is_observer: true, ..attendance("b", 3) });
-    assert_eq!(coordinator.try_call(same_id), Err(GroupError::InconsistentGroupProtocol));
+    let same_id = MemberListRequest::Register(MemberRegistration {
+        is_observer: true,
+        ..attendance("b", 3)
+    });
+    assert_eq!(
+        coordinator.try_call(same_id),
+        Err(GroupError::InconsistentGroupProtocol)
+    );
 }
 
 #[test]
 fn a_list_says_how_the_members_differ() {
     let first = attendance("a", 1);
-    let second = MemberRegistration { filters: first.filters.clone(), ..attendance("b", 2) };
+    let second = MemberRegistration {
+        filters: first.filters.clone(),
+        ..attendance("b", 2)
+    };
     let elsewhere = vec![("u".into(), first.filters[0].1.clone())];
     for (second, expected) in [
         (second.clone(), None),
         (attendance("b", 2), Some(SubscriptionMismatch::Filters)),
         (
-            MemberRegistration { filters: elsewhere, ..second.clone() },
+            MemberRegistration {
+                filters: elsewhere,
+                ..second.clone()
+            },
             Some(SubscriptionMismatch::UnassignedTopics),
         ),
-        (MemberRegistration { is_observer: true, ..second }, Some(SubscriptionMismatch::Protocols)),
+        (
+            MemberRegistration {
+                is_observer: true,
+                ..second
+            },
+            Some(SubscriptionMismatch::Protocols),
+        ),
     ] {
         let mut coordinator = Coordinator::new();
         coordinator.call(MemberListRequest::Register(first.clone()));
@@ -227,7 +297,9 @@ fn a_list_says_how_the_members_differ() {
             includes_subscriptions: true,
             ..ListFilter::default()
         });
-        let GroupReply::List(Ok(groups)) = coordinator.ask(list) else { panic!("no list") };
+        let GroupReply::List(Ok(groups)) = coordinator.ask(list) else {
+            panic!("no list")
+        };
         assert_eq!(groups[0].subscriptions.mismatch, expected);
     }
 }
@@ -245,7 +317,10 @@ fn fresh_offsets_stay_in_a_group_that_kafka_consumers_have_left_long_ago() {
         members: vec![],
     };
 
-    coordinator.log.push(CoordinatorRecord { key: group_key("g"), value: Some(left.encode()) });
+    coordinator.log.push(CoordinatorRecord {
+        key: group_key("g"),
+        value: Some(left.encode()),
+    });
     coordinator.fail_over();
     coordinator.wall = Timestamp(i64::try_from(retention.as_millis()).unwrap() + 2);
     coordinator.call(MemberListRequest::Register(attendance("a", 1)));
@@ -265,10 +340,16 @@ fn the_stored_bytes_stay_as_they_are() {
     let mut coordinator = Coordinator::new();
     coordinator.call(MemberListRequest::Register(attendance("a", 1)));
     coordinator.locks("a");
-    let stored: Vec<_> =
-        coordinator.log.iter().map(|it| (&*it.key, it.value.as_deref().unwrap())).collect();
+    let stored: Vec<_> = coordinator
+        .log
+        .iter()
+        .map(|it| (&*it.key, it.value.as_deref().unwrap()))
+        .collect();
     let expected: [(&[u8], &[u8]); 2] = [
-        (b"\x4e\x20\x01g\x00\x01a", b"\x01a\x01h\x01p\x01\x01t\x00\x01a"),
+        (
+            b"\x4e\x20\x01g\x00\x01a",
+            b"\x01a\x01h\x01p\x01\x01t\x00\x01a",
+        ),
         (b"\x4e\x20\x01g\x01\x01t\x06", b"\x01a"),
     ];
     assert_eq!(stored, expected);

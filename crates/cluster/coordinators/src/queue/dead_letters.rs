@@ -66,13 +66,19 @@ impl DeadLetterBatch {
     /// Adds the source topic's id to dead letters without a copy, so that they cannot refer to a later topic with the same name.
     #[must_use]
     pub fn with_topic_id(self, id: String) -> DeadLetterBatch {
-        DeadLetterBatch { topic_id: Some(id), ..self }
+        DeadLetterBatch {
+            topic_id: Some(id),
+            ..self
+        }
     }
 
     /// Leaves out the broker's stamp, because a client has supplied the records.
     #[must_use]
     pub fn without_stamp(self) -> DeadLetterBatch {
-        DeadLetterBatch { adds_source_topics: false, ..self }
+        DeadLetterBatch {
+            adds_source_topics: false,
+            ..self
+        }
     }
 
     /// The offset of the next record that needs a dead letter. `None` if the batch is complete.
@@ -93,14 +99,19 @@ impl DeadLetterBatch {
         let batch = Batch::parse(bytes)?;
         batch.check_crc()?;
         // If the batch cannot be decompressed, its records get dead letters without copies.
-        let section = batch.uncompressed_records(UNPACKED_BYTES_MAX).unwrap_or_default();
+        let section = batch
+            .uncompressed_records(UNPACKED_BYTES_MAX)
+            .unwrap_or_default();
         let offset_of =
             |record: &Record<'_>| batch.header.base_offset + i64::from(record.offset_delta);
 
         let mut records = batch.records(&section).map_while(Result::ok).peekable();
         let mut next = self.next_offset();
         while let Some(dead_offset) = next {
-            while records.next_if(|record| offset_of(record) < dead_offset).is_some() {}
+            while records
+                .next_if(|record| offset_of(record) < dead_offset)
+                .is_some()
+            {}
             let record = records.next_if(|record| offset_of(record) == dead_offset);
             // A record without a message id header gets the id that its position in the source log gives it.
             let message_id = record
@@ -115,8 +126,9 @@ impl DeadLetterBatch {
                     )
                 });
             self.add_with_message_id(record.as_ref(), message_id.as_deref());
-            next =
-                self.next_offset().filter(|dead_offset| *dead_offset < batch.header.next_offset());
+            next = self
+                .next_offset()
+                .filter(|dead_offset| *dead_offset < batch.header.next_offset());
         }
         Ok(())
     }
@@ -134,7 +146,9 @@ impl DeadLetterBatch {
 
     /// Adds the dead letter for the next dead record, with the headers of KIP-1191, or completes the batch if it is full. The dead letter has a copy of `original` unless that would be too large. `message_id` is the id that `original` derives from its topic, partition and offset.
     fn add_with_message_id(&mut self, original: Option<&Record<'_>>, message_id: Option<&str>) {
-        let Some(dead_range) = self.remaining.front().cloned() else { return };
+        let Some(dead_range) = self.remaining.front().cloned() else {
+            return;
+        };
         let offset = dead_range.offsets.start;
         let (group, topic, partition) = &self.source;
 
@@ -149,30 +163,51 @@ impl DeadLetterBatch {
             ("__dlq.errors.partition", partition.to_string()),
             ("__dlq.errors.offset", offset.to_string()),
             ("__dlq.errors.group", group.to_string()),
-            ("__dlq.errors.delivery.count", dead_range.deliveries.to_string()),
+            (
+                "__dlq.errors.delivery.count",
+                dead_range.deliveries.to_string(),
+            ),
             ("__dlq.errors.message", message.to_owned()),
         ];
 
         let copied = original.into_iter().flat_map(|record| record.headers);
         // One header lists the topics from which the record was dead-lettered.
-        let sources = self.adds_source_topics.then(|| dead_letter_sources(topic, copied.clone()));
+        let sources = self
+            .adds_source_topics
+            .then(|| dead_letter_sources(topic, copied.clone()));
         let copied: Vec<_> = copied
             .filter(|(name, _)| {
                 !name.starts_with(DLQ_HEADER_PREFIX) && *name != HIDDEN_HEADER.as_bytes()
             })
             .map(|(name, value)| (String::from_utf8_lossy(name), value))
             .collect();
-        let mut headers: Vec<_> = copied.iter().map(|(name, value)| (&**name, *value)).collect();
+        let mut headers: Vec<_> = copied
+            .iter()
+            .map(|(name, value)| (&**name, *value))
+            .collect();
         headers.extend(message_id.map(|id| (ORIGINAL_ID_HEADER, Some(id.as_bytes()))));
-        headers.extend(dlq_headers.iter().map(|(name, value)| (*name, Some(value.as_bytes()))));
-        headers.extend(sources.as_ref().map(|list| (DEAD_LETTER_SOURCES, Some(list.as_bytes()))));
+        headers.extend(
+            dlq_headers
+                .iter()
+                .map(|(name, value)| (*name, Some(value.as_bytes()))),
+        );
+        headers.extend(
+            sources
+                .as_ref()
+                .map(|list| (DEAD_LETTER_SOURCES, Some(list.as_bytes()))),
+        );
 
-        let topic_id = if original.is_none() { self.topic_id.as_ref() } else { None };
+        let topic_id = if original.is_none() {
+            self.topic_id.as_ref()
+        } else {
+            None
+        };
         headers.extend(topic_id.map(|id| ("__dlq.errors.topic.id", Some(id.as_bytes()))));
         let (key, value) = original.map_or((None, None), |record| (record.key, record.value));
         let len = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
-        let header_sizes =
-            headers.iter().map(|(name, value)| HEADER_OVERHEAD + name.len() + len(*value));
+        let header_sizes = headers
+            .iter()
+            .map(|(name, value)| HEADER_OVERHEAD + name.len() + len(*value));
         let bytes = RECORD_OVERHEAD + len(key) + len(value) + header_sizes.sum::<usize>();
         if original.is_some() && HEADER_LEN + bytes > self.bytes_max {
             return self.add(None);
@@ -193,6 +228,9 @@ impl DeadLetterBatch {
                 ..dead_range
             });
         }
-        self.written.push(DeadRange { offsets: offset..offset.next(), ..dead_range });
+        self.written.push(DeadRange {
+            offsets: offset..offset.next(),
+            ..dead_range
+        });
     }
 }

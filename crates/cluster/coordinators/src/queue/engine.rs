@@ -72,10 +72,15 @@ impl SharePartition {
                         (count, DeliveryState::Waiting { until })
                     } else {
                         // Ordering keys are not stored, so they have to be read from the log again.
-                        key_order.unknown_keys.extend((offsets.start.0..offsets.end.0).map(Offset));
+                        key_order
+                            .unknown_keys
+                            .extend((offsets.start.0..offsets.end.0).map(Offset));
                         (
                             count,
-                            DeliveryState::Acquired { holder: Lease::holder_of(hold.token), until },
+                            DeliveryState::Acquired {
+                                holder: Lease::holder_of(hold.token),
+                                until,
+                            },
                         )
                     }
                 }
@@ -88,7 +93,11 @@ impl SharePartition {
                     (count, DeliveryState::Dead(DeadLetterCause::Exhausted))
                 }
             };
-            in_flight.insert(InFlightRange { offsets, delivery_count: deliveries, state: phase });
+            in_flight.insert(InFlightRange {
+                offsets,
+                delivery_count: deliveries,
+                state: phase,
+            });
         }
 
         let unstored_changes = ProgressRanges::default();
@@ -119,7 +128,10 @@ impl SharePartition {
 
     /// The offsets that are not done, in order.
     pub fn unfinished_ranges(&self) -> impl Iterator<Item = Range<Offset>> {
-        let open = self.in_flight.ranges_from(Offset::ZERO).map(|run| run.offsets.clone());
+        let open = self
+            .in_flight
+            .ranges_from(Offset::ZERO)
+            .map(|run| run.offsets.clone());
         open.chain([self.end_offset..Offset::MAX])
     }
 
@@ -142,19 +154,26 @@ impl SharePartition {
     /// Describes the unfinished records at or after `from` for an operator, as at most `ranges_max` ranges of records in the same delivery state.
     #[must_use]
     pub fn describe_in_flight(&self, from: Offset, ranges_max: usize) -> InFlightSnapshot {
-        let ranges = self.in_flight.ranges_from(from).take(ranges_max).map(|range| {
-            let state = match &range.state {
-                DeliveryState::Available => InFlightState::Ready,
-                DeliveryState::Blocked => InFlightState::Blocked,
-                DeliveryState::Acquired { holder: acquirer, .. } => {
-                    InFlightState::Held(acquirer.clone())
-                }
-                DeliveryState::Waiting { .. } => InFlightState::Retrying,
-                DeliveryState::Dead(_) => InFlightState::Dead,
-            };
-            (range.offsets.clone(), range.delivery_count, state)
-        });
-        InFlightSnapshot { end: self.end_offset, in_flight: ranges.collect() }
+        let ranges = self
+            .in_flight
+            .ranges_from(from)
+            .take(ranges_max)
+            .map(|range| {
+                let state = match &range.state {
+                    DeliveryState::Available => InFlightState::Ready,
+                    DeliveryState::Blocked => InFlightState::Blocked,
+                    DeliveryState::Acquired {
+                        holder: acquirer, ..
+                    } => InFlightState::Held(acquirer.clone()),
+                    DeliveryState::Waiting { .. } => InFlightState::Retrying,
+                    DeliveryState::Dead(_) => InFlightState::Dead,
+                };
+                (range.offsets.clone(), range.delivery_count, state)
+            });
+        InFlightSnapshot {
+            end: self.end_offset,
+            in_flight: ranges.collect(),
+        }
     }
 
     /// The first offset at or after `from` that a fetch within `budget` can acquire, if the log has a record there.
@@ -195,9 +214,11 @@ impl SharePartition {
                         range.delivery_count.saturating_add(1),
                     )
                 }
-                None if from <= self.end_offset => {
-                    (self.end_offset, OPEN_RECORDS_MAX - self.in_flight.count(), 1)
-                }
+                None if from <= self.end_offset => (
+                    self.end_offset,
+                    OPEN_RECORDS_MAX - self.in_flight.count(),
+                    1,
+                ),
                 None => return None,
             };
         if is_last_retry(delivery_count, config) {
@@ -208,8 +229,10 @@ impl SharePartition {
         }
 
         let len = len.min(config.acquired_max - self.in_flight.acquired_count());
-        (len > 0)
-            .then(|| Delivery { offsets: first_offset..first_offset + len, count: delivery_count })
+        (len > 0).then(|| Delivery {
+            offsets: first_offset..first_offset + len,
+            count: delivery_count,
+        })
     }
 
     /// Acquires for the consumer `holder` the available records of one `batch`, within the fetch's `budget`, and adds them to `deliveries`. Returns whether it acquired any.
@@ -223,8 +246,10 @@ impl SharePartition {
     ) -> bool {
         let remaining_before = budget.remaining;
         while remaining_before > 0
-            && let Some(Delivery { offsets, count: delivery_count }) =
-                self.next_delivery(batch.start, budget, config)
+            && let Some(Delivery {
+                offsets,
+                count: delivery_count,
+            }) = self.next_delivery(batch.start, budget, config)
             && offsets.start < batch.end
         {
             let offsets = offsets.start..offsets.end.min(batch.end);
@@ -234,7 +259,9 @@ impl SharePartition {
             };
             self.in_flight.take(&offsets);
             // The stored count stays below the limit if this consumer may not cause dead letters.
-            let stored_count = budget.last_attempt.stored_delivery_count(delivery_count, config);
+            let stored_count = budget
+                .last_attempt
+                .stored_delivery_count(delivery_count, config);
             self.in_flight.insert(InFlightRange {
                 offsets: offsets.clone(),
                 delivery_count: stored_count,
@@ -248,7 +275,10 @@ impl SharePartition {
                 Some(last) if last.offsets.end == offsets.start && last.count == delivery_count => {
                     last.offsets.end = offsets.end;
                 }
-                _ => deliveries.push(Delivery { offsets, count: delivery_count }),
+                _ => deliveries.push(Delivery {
+                    offsets,
+                    count: delivery_count,
+                }),
             }
 
             // A record's last retry must be alone in its response.
@@ -324,7 +354,10 @@ impl SharePartition {
                     AcknowledgeType::Renew => {
                         let until = now.saturating_add(config.lock_duration);
                         self.in_flight.insert(InFlightRange {
-                            state: DeliveryState::Acquired { holder: holder.clone(), until },
+                            state: DeliveryState::Acquired {
+                                holder: holder.clone(),
+                                until,
+                            },
                             ..range
                         });
                     }
@@ -336,8 +369,10 @@ impl SharePartition {
 
     /// Releases the records of a consumer that has gone.
     pub fn release_all(&mut self, holder: &ConsumerId, now: Duration, config: &QueueConfig) {
-        let acquired =
-            self.in_flight.ranges_from(Offset::ZERO).filter(|range| is_acquired_by(holder, range));
+        let acquired = self
+            .in_flight
+            .ranges_from(Offset::ZERO)
+            .filter(|range| is_acquired_by(holder, range));
         for range in acquired.cloned().collect::<Vec<_>>() {
             self.in_flight.take(&range.offsets);
             self.fail_delivery(range, now, config);
@@ -352,16 +387,19 @@ impl SharePartition {
 
     /// Expires the acquisition locks and retry delays that have ended by `now`. An expired lock counts as a failed delivery.
     pub fn tick(&mut self, now: Duration, config: &QueueConfig) {
-        while let Some((_, offsets)) =
-            self.in_flight.next_timer().filter(|(until, _)| *until <= now)
+        while let Some((_, offsets)) = self
+            .in_flight
+            .next_timer()
+            .filter(|(until, _)| *until <= now)
         {
             for range in self.in_flight.take(&offsets) {
                 match range.state {
                     DeliveryState::Acquired { .. } => self.fail_delivery(range, now, config),
                     // The other records with a timer have waited for a retry.
-                    _ => self
-                        .in_flight
-                        .insert(InFlightRange { state: DeliveryState::Available, ..range }),
+                    _ => self.in_flight.insert(InFlightRange {
+                        state: DeliveryState::Available,
+                        ..range
+                    }),
                 }
             }
         }
@@ -430,8 +468,9 @@ impl SharePartition {
         let retry_at = now.saturating_add(config.backoff_after(range.delivery_count));
         // The token 0 marks a retry delay rather than a consumer's lease.
         let stored_delay = (retry_at > now).then(|| config.stored_hold(0, retry_at));
-        let state = stored_delay
-            .map_or(DeliveryState::Available, |_| DeliveryState::Waiting { until: retry_at });
+        let state = stored_delay.map_or(DeliveryState::Available, |_| DeliveryState::Waiting {
+            until: retry_at,
+        });
         self.record_progress(
             range.offsets.clone(),
             RecordDeliveryState::Failed(range.delivery_count, stored_delay),
@@ -451,13 +490,19 @@ impl SharePartition {
             range.offsets.clone(),
             RecordDeliveryState::Dead(range.delivery_count),
         );
-        self.in_flight.insert(InFlightRange { state: DeliveryState::Dead(cause), ..range });
+        self.in_flight.insert(InFlightRange {
+            state: DeliveryState::Dead(cause),
+            ..range
+        });
     }
 
     /// Records progress for the next write. Records that are done unblock the next records with their ordering keys.
     fn record_progress(&mut self, offsets: Range<Offset>, progress: RecordDeliveryState) {
         if progress == RecordDeliveryState::Done {
-            self.key_order.remove_range(&offsets).into_iter().for_each(|head| self.unblock(head));
+            self.key_order
+                .remove_range(&offsets)
+                .into_iter()
+                .for_each(|head| self.unblock(head));
         }
         self.unstored_changes.add(offsets, progress);
         self.version += 1;

@@ -61,7 +61,9 @@ impl InFlightRecords {
 
     /// The available ranges with records at or after an offset.
     pub(super) fn available_from(&self, offset: Offset) -> impl Iterator<Item = &InFlightRange> {
-        self.available.range(offset.next()..).filter_map(|end| self.ranges.get(end))
+        self.available
+            .range(offset.next()..)
+            .filter_map(|end| self.ranges.get(end))
     }
 
     pub(super) fn dead(&self) -> impl Iterator<Item = &InFlightRange> {
@@ -84,7 +86,10 @@ impl InFlightRecords {
             other.delivery_count == range.delivery_count && other.state == range.state
         };
         // Ranges are keyed by their end, so this finds the one that ends where the new one starts.
-        if self.ranges.get(&range.offsets.start).is_some_and(has_same_state)
+        if self
+            .ranges
+            .get(&range.offsets.start)
+            .is_some_and(has_same_state)
             && let Some(previous) = self.remove(range.offsets.start)
         {
             range.offsets.start = previous.offsets.start;
@@ -93,11 +98,18 @@ impl InFlightRecords {
         let end = range.offsets.end;
         let len = range.offsets.end - range.offsets.start;
         self.count += len;
-        self.acquired_count +=
-            if matches!(range.state, DeliveryState::Acquired { .. }) { len } else { 0 };
+        self.acquired_count += if matches!(range.state, DeliveryState::Acquired { .. }) {
+            len
+        } else {
+            0
+        };
         match range.state {
             // These states have no timeout.
-            DeliveryState::Blocked | DeliveryState::Acquired { until: Duration::MAX, .. } => {}
+            DeliveryState::Blocked
+            | DeliveryState::Acquired {
+                until: Duration::MAX,
+                ..
+            } => {}
             DeliveryState::Available => _ = self.available.insert(end),
             DeliveryState::Dead(_) => _ = self.dead.insert(end),
             DeliveryState::Acquired { until, .. } | DeliveryState::Waiting { until } => {
@@ -109,16 +121,25 @@ impl InFlightRecords {
 
     /// Removes the in-flight records among `offsets`, and returns them in order. Ranges that overlap only in part are split.
     pub(super) fn take(&mut self, offsets: &Range<Offset>) -> Vec<InFlightRange> {
-        let overlapping =
-            self.ranges_from(offsets.start).take_while(|range| range.offsets.start < offsets.end);
+        let overlapping = self
+            .ranges_from(offsets.start)
+            .take_while(|range| range.offsets.start < offsets.end);
         let ends: Vec<Offset> = overlapping.map(|range| range.offsets.end).collect();
-        let mut removed: Vec<InFlightRange> =
-            ends.into_iter().filter_map(|end| self.remove(end)).collect();
+        let mut removed: Vec<InFlightRange> = ends
+            .into_iter()
+            .filter_map(|end| self.remove(end))
+            .collect();
         for range in &mut removed {
             let Range { start, end } = range.offsets;
             // Put back the parts outside of `offsets`. Inserting an empty range does nothing.
-            self.insert(InFlightRange { offsets: start..offsets.start, ..range.clone() });
-            self.insert(InFlightRange { offsets: offsets.end..end, ..range.clone() });
+            self.insert(InFlightRange {
+                offsets: start..offsets.start,
+                ..range.clone()
+            });
+            self.insert(InFlightRange {
+                offsets: offsets.end..end,
+                ..range.clone()
+            });
             range.offsets = start.max(offsets.start)..end.min(offsets.end);
         }
         removed
@@ -129,10 +150,17 @@ impl InFlightRecords {
         let range = self.ranges.remove(&end)?;
         let len = end - range.offsets.start;
         self.count -= len;
-        self.acquired_count -=
-            if matches!(range.state, DeliveryState::Acquired { .. }) { len } else { 0 };
+        self.acquired_count -= if matches!(range.state, DeliveryState::Acquired { .. }) {
+            len
+        } else {
+            0
+        };
         match range.state {
-            DeliveryState::Blocked | DeliveryState::Acquired { until: Duration::MAX, .. } => {}
+            DeliveryState::Blocked
+            | DeliveryState::Acquired {
+                until: Duration::MAX,
+                ..
+            } => {}
             DeliveryState::Available => _ = self.available.remove(&end),
             DeliveryState::Dead(_) => _ = self.dead.remove(&end),
             DeliveryState::Acquired { until, .. } | DeliveryState::Waiting { until } => {

@@ -22,19 +22,30 @@ pub(super) struct KeyOrder {
 impl KeyOrder {
     /// Adds a record, unless it has an ordering key already.
     pub(super) fn insert(&mut self, offset: Offset, key_hash: OrderingKeyHash) {
-        self.by_key.insert((*self.by_offset.entry(offset).or_insert(key_hash), offset));
+        self.by_key
+            .insert((*self.by_offset.entry(offset).or_insert(key_hash), offset));
     }
 
     /// The previous open record with the same ordering key.
     pub(super) fn previous_with_key(&self, offset: Offset) -> Option<Offset> {
         let key_hash = *self.by_offset.get(&offset)?;
-        Some(self.by_key.range((key_hash, Offset::ZERO)..(key_hash, offset)).next_back()?.1)
+        Some(
+            self.by_key
+                .range((key_hash, Offset::ZERO)..(key_hash, offset))
+                .next_back()?
+                .1,
+        )
     }
 
     /// The next open record with the same ordering key.
     pub(super) fn next_with_key(&self, offset: Offset) -> Option<Offset> {
         let key_hash = *self.by_offset.get(&offset)?;
-        Some(self.by_key.range((key_hash, offset.next())..=(key_hash, Offset::MAX)).next()?.1)
+        Some(
+            self.by_key
+                .range((key_hash, offset.next())..=(key_hash, Offset::MAX))
+                .next()?
+                .1,
+        )
     }
 
     /// Removes `offsets` from `unknown_keys`, because their ordering keys are no longer needed.

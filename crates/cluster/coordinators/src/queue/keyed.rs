@@ -58,8 +58,10 @@ impl KeyIndex {
     /// Extends the index from record keys to offset ranges. `records` has the offset and key of each keyed record from the current end of the index up to the offset `end`. Consecutive offsets with one key share a range.
     pub fn extend<'a>(&mut self, records: impl Iterator<Item = (Offset, &'a [u8])>, end: Offset) {
         for (offset, key) in records {
-            let ranges =
-                self.ranges_by_key.entry(hash(key)).or_insert_with(|| Vec::with_capacity(1));
+            let ranges = self
+                .ranges_by_key
+                .entry(hash(key))
+                .or_insert_with(|| Vec::with_capacity(1));
             match ranges.last_mut().filter(|last| last.end == offset) {
                 Some(last) => last.end = offset.next(),
                 None => {
@@ -79,7 +81,12 @@ impl KeyIndex {
             return Some(from);
         }
         let ranges = self.ranges_by_key.get(&hash(key.as_bytes()))?;
-        Some(ranges.get(ranges.partition_point(|range| range.end <= from))?.start.max(from))
+        Some(
+            ranges
+                .get(ranges.partition_point(|range| range.end <= from))?
+                .start
+                .max(from),
+        )
     }
 
     /// Shrinks the index to at most `ranges_max` offset ranges. It merges the old ranges of each key, and forgets the keys that were written longest ago.
@@ -110,7 +117,9 @@ impl KeyIndex {
                 is_old
             });
             ranges.shrink_to_fit();
-            ranges.last().is_some_and(|last| last.end > self.covered.start)
+            ranges
+                .last()
+                .is_some_and(|last| last.end > self.covered.start)
         });
         self.ranges_by_key.shrink_to_fit();
         self.range_count = self.ranges_by_key.values().map(Vec::len).sum();

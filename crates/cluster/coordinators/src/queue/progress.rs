@@ -26,7 +26,11 @@ impl ProgressRanges {
 
     /// Nothing is known about records from this offset on.
     pub(super) fn end(&self) -> Offset {
-        self.ranges.last_key_value().map(|(_, (end, _))| *end).or(self.start).unwrap_or_default()
+        self.ranges
+            .last_key_value()
+            .map(|(_, (end, _))| *end)
+            .or(self.start)
+            .unwrap_or_default()
     }
 
     /// The number of ranges plus the number of their holds, because a hold takes about as many bytes as a range.
@@ -41,16 +45,23 @@ impl ProgressRanges {
 
     /// The offset ranges that are not done, in order: the gaps between the done ranges. Some may be empty.
     pub(super) fn unfinished_ranges(&self) -> impl Iterator<Item = Range<Offset>> {
-        let done =
-            self.ranges.iter().filter(|(_, (_, progress))| *progress == RecordDeliveryState::Done);
-        let done = done.map(|(first, (end, _))| *first..*end).chain([Offset::MAX..Offset::MAX]);
+        let done = self
+            .ranges
+            .iter()
+            .filter(|(_, (_, progress))| *progress == RecordDeliveryState::Done);
+        let done = done
+            .map(|(first, (end, _))| *first..*end)
+            .chain([Offset::MAX..Offset::MAX]);
         done.scan(self.start.unwrap_or_default(), |gap_start, done| {
             Some(std::mem::replace(gap_start, done.end)..done.start)
         })
     }
 
     pub(super) fn ranges(&self) -> Vec<StateRange> {
-        let range = |(&first, &(end, progress))| StateRange { offsets: first..end, progress };
+        let range = |(&first, &(end, progress))| StateRange {
+            offsets: first..end,
+            progress,
+        };
         self.ranges.iter().map(range).collect()
     }
 
@@ -112,7 +123,11 @@ impl ProgressRanges {
             self.done_count += offsets.end - offsets.start;
         }
 
-        if let Some(&(end, _)) = self.ranges.get(&offsets.end).filter(|next| next.1 == progress) {
+        if let Some(&(end, _)) = self
+            .ranges
+            .get(&offsets.end)
+            .filter(|next| next.1 == progress)
+        {
             self.ranges.remove(&offsets.end);
             self.hold_count -= count_holds(progress);
             offsets.end = end;
@@ -135,7 +150,9 @@ impl ProgressRanges {
 pub fn count_unfinished(start: Offset, ranges: &[StateRange], offsets: Range<Offset>) -> i64 {
     let from = offsets.start.max(start);
     let end = offsets.end;
-    let done = ranges.iter().filter(|range| range.progress == RecordDeliveryState::Done);
+    let done = ranges
+        .iter()
+        .filter(|range| range.progress == RecordDeliveryState::Done);
     let done =
         done.map(|range| (range.offsets.end.min(end) - range.offsets.start.max(from)).max(0));
     (end - from).max(0) - done.sum::<i64>()

@@ -52,7 +52,14 @@ pub(super) fn decode_key(
         1 => StateRecordType::Update,
         other => return Err(MalformedRecord::UnknownVersion(other)),
     };
-    Ok((kind, reader.string()?, QueueId { topic: reader.uuid()?, partition: reader.i32()? }))
+    Ok((
+        kind,
+        reader.string()?,
+        QueueId {
+            topic: reader.uuid()?,
+            partition: reader.i32()?,
+        },
+    ))
 }
 
 impl StateRecordValue {
@@ -74,7 +81,10 @@ impl StateRecordValue {
             out.extend(self.write_timestamp.0.to_be_bytes().repeat(2));
         }
 
-        put_varint(&mut out, u32::try_from(state.ranges.len() + 1).unwrap_or(u32::MAX));
+        put_varint(
+            &mut out,
+            u32::try_from(state.ranges.len() + 1).unwrap_or(u32::MAX),
+        );
         for (first, last, delivery_state, deliveries, (token, until)) in
             state.ranges.iter().map(StateRange::to_fields)
         {
@@ -93,7 +103,10 @@ impl StateRecordValue {
         // One tagged field, with the tag 0 and four bytes.
         out.extend([1, 0, 4]);
         out.extend(state.done.to_be_bytes());
-        CoordinatorRecord { key: encode_key(kind, group, state.id), value: Some(out) }
+        CoordinatorRecord {
+            key: encode_key(kind, group, state.id),
+            value: Some(out),
+        }
     }
 
     /// Decodes the value of Kafka's `ShareSnapshot` or `ShareUpdate` record, including this broker's tagged field for a range's hold (its lease or retry delay).
@@ -123,9 +136,18 @@ impl StateRecordValue {
             write_timestamp = Timestamp(reader.i64()?);
         }
 
-        for _ in 0..reader.compact_len()?.ok_or(MalformedRecord::InvalidLength)? {
+        for _ in 0..reader
+            .compact_len()?
+            .ok_or(MalformedRecord::InvalidLength)?
+        {
             // The first and last offset, the delivery state, the delivery count, and the hold's token and deadline.
-            let mut fields = (reader.i64()?, reader.i64()?, reader.i8()?, reader.i16()?, (0, 0));
+            let mut fields = (
+                reader.i64()?,
+                reader.i64()?,
+                reader.i8()?,
+                reader.i16()?,
+                (0, 0),
+            );
             reader.tagged_fields(|tag, bytes| {
                 if tag == u32::from(HOLD_TAG) {
                     let mut hold = Reader::new(bytes);
@@ -133,11 +155,17 @@ impl StateRecordValue {
                 }
                 Ok(())
             })?;
-            state.ranges.push(StateRange::from_fields(fields).ok_or(MalformedRecord::OutOfRange)?);
+            state
+                .ranges
+                .push(StateRange::from_fields(fields).ok_or(MalformedRecord::OutOfRange)?);
         }
 
         // The number of done records follows from the ranges.
         reader.tagged_fields(|_, _| Ok(()))?;
-        Ok(StateRecordValue { snapshot_epoch, write_timestamp, state })
+        Ok(StateRecordValue {
+            snapshot_epoch,
+            write_timestamp,
+            state,
+        })
     }
 }

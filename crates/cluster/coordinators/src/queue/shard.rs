@@ -85,28 +85,45 @@ impl ShareStateShard {
     /// An empty shard that writes at least so many bytes between two checkpoints.
     #[must_use]
     pub fn new(checkpoint_bytes_min: usize) -> ShareStateShard {
-        ShareStateShard { checkpoint_bytes_min, ..ShareStateShard::default() }
+        ShareStateShard {
+            checkpoint_bytes_min,
+            ..ShareStateShard::default()
+        }
     }
 
     /// Enables limits per ACL: all groups that one ACL allows share one part of the shard's capacity.
     #[must_use]
     pub fn with_acl_limits(self, accounts: Arc<dyn Accounts>) -> ShareStateShard {
-        ShareStateShard { accounts: Some(accounts), ..self }
+        ShareStateShard {
+            accounts: Some(accounts),
+            ..self
+        }
     }
 
     /// Applies the next record of `__share_group_state` while the shard loads. A malformed record is ignored, so the messages that it acknowledged are delivered again.
     pub fn replay(&mut self, key: &[u8], value: Option<&[u8]>) {
         self.sequence += 1;
         self.bytes_since_checkpoint += key.len() + value.map_or(0, <[u8]>::len);
-        let Ok((kind, group, id)) = schema::decode_key(key) else { return };
-        let Ok(value) = value.map(|bytes| StateRecordValue::decode(kind, id, bytes)).transpose()
+        let Ok((kind, group, id)) = schema::decode_key(key) else {
+            return;
+        };
+        let Ok(value) = value
+            .map(|bytes| StateRecordValue::decode(kind, id, bytes))
+            .transpose()
         else {
             return;
         };
 
         let key = (group.into(), id);
         let previous = self.remove(&key);
-        let Some(StateRecordValue { snapshot_epoch, state, .. }) = value else { return };
+        let Some(StateRecordValue {
+            snapshot_epoch,
+            state,
+            ..
+        }) = value
+        else {
+            return;
+        };
         let mut stored = match kind {
             StateRecordType::Snapshot => {
                 // A snapshot with `RANGES_MAX` ranges is continued by update records. A crash may have lost those, so keep the ranges from the earlier records.
@@ -176,9 +193,15 @@ impl ShareStateShard {
         topic_exists: impl Fn([u8; 16]) -> bool,
     ) -> StateEffects {
         let mut effects = StateEffects::default();
-        let deleted: Vec<QueueKey> =
-            self.queues.keys().filter(|key| !topic_exists(key.1.topic)).cloned().collect();
-        deleted.iter().for_each(|key| self.delete(key, &mut effects.records));
+        let deleted: Vec<QueueKey> = self
+            .queues
+            .keys()
+            .filter(|key| !topic_exists(key.1.topic))
+            .cloned()
+            .collect();
+        deleted
+            .iter()
+            .for_each(|key| self.delete(key, &mut effects.records));
 
         self.bytes_since_checkpoint += records_size(&effects.records);
         // The last checkpoint may share a segment with many records that it has replaced. Only another checkpoint frees that segment.
@@ -196,10 +219,21 @@ impl ShareStateShard {
     /// Each queue (a group's delivery state for one partition) with its name, the leader epoch of its progress, and the offsets that it has not finished.
     pub fn unfinished_offsets(
         &self,
-    ) -> impl Iterator<Item = (&Arc<str>, QueueId, LeaderEpoch, impl Iterator<Item = Range<Offset>>)>
-    {
+    ) -> impl Iterator<
+        Item = (
+            &Arc<str>,
+            QueueId,
+            LeaderEpoch,
+            impl Iterator<Item = Range<Offset>>,
+        ),
+    > {
         self.queues.iter().map(|((name, id), stored)| {
-            (name, *id, stored.leader_epoch, stored.progress.unfinished_ranges())
+            (
+                name,
+                *id,
+                stored.leader_epoch,
+                stored.progress.unfinished_ranges(),
+            )
         })
     }
 
@@ -216,9 +250,11 @@ impl ShareStateShard {
     /// Writes a checkpoint: appends a snapshot of every share partition (queue) to `effects`, so that the log before them can be deleted.
     fn write_checkpoint(&mut self, wall_time: Timestamp, effects: &mut StateEffects) {
         let records_before = effects.records.len();
-        effects
-            .records
-            .extend(self.queues.iter_mut().flat_map(|(key, queue)| queue.snapshot(key, wall_time)));
+        effects.records.extend(
+            self.queues
+                .iter_mut()
+                .flat_map(|(key, queue)| queue.snapshot(key, wall_time)),
+        );
         effects.checkpoint = Some(effects.records.len() - records_before);
 
         // If much was written since the last checkpoint, this one shares its segment with many obsolete records. Then the next sweep writes another.
@@ -232,7 +268,10 @@ impl ShareStateShard {
         topic: [u8; 16],
         log_range: impl Fn(i32) -> Option<Range<Offset>>,
     ) -> impl Iterator<Item = (&Arc<str>, i32, i64)> {
-        let of_topic = self.queues.iter().filter(move |(key, _)| key.1.topic == topic);
+        let of_topic = self
+            .queues
+            .iter()
+            .filter(move |(key, _)| key.1.topic == topic);
         of_topic.filter_map(move |((name, id), StoredQueue { progress, .. })| {
             let mut log_range = log_range(id.partition)?;
             if keyed::key_of(name).is_some() {
@@ -294,8 +333,10 @@ impl ShareStateShard {
         records: &mut Vec<CoordinatorRecord>,
     ) -> StateOutcome {
         self.create_if_missing(key, requested, partition_count, wall_time, records)?;
-        let fence =
-            QueueState { leader_epoch: requested.leader_epoch, ..QueueState::empty(requested.id) };
+        let fence = QueueState {
+            leader_epoch: requested.leader_epoch,
+            ..QueueState::empty(requested.id)
+        };
         self.write(key, &fence, records)?;
         let stored = self.queues.get(key).ok_or(StateError::Invalid)?;
         Ok(stored.to_state(requested.id, stored.progress.ranges()))
@@ -318,9 +359,14 @@ impl ShareStateShard {
 
         // A queue whose name contains its start offset (an anchored queue) may have more ranges.
         let is_anchored = anchored::start_offset_of(&key.0).is_some();
-        if !stored
-            .has_capacity_for(requested, if is_anchored { DIRECT_RANGES_MAX } else { RANGES_MAX })
-        {
+        if !stored.has_capacity_for(
+            requested,
+            if is_anchored {
+                DIRECT_RANGES_MAX
+            } else {
+                RANGES_MAX
+            },
+        ) {
             return Err(StateError::Invalid);
         }
 
@@ -365,20 +411,33 @@ impl ShareStateShard {
 
         // Derive the state epoch from the time. It has to differ from that of a deleted queue of this name, which a leader may still run. The arithmetic only scatters the value over the lower half of the positive `i32`s.
         self.sequence += 1;
-        let fresh_epoch =
-            wall_time.0.wrapping_add(self.sequence).wrapping_mul(1_021).rem_euclid(1 << 30);
+        let fresh_epoch = wall_time
+            .0
+            .wrapping_add(self.sequence)
+            .wrapping_mul(1_021)
+            .rem_euclid(1 << 30);
         let state_epoch = match requested.state_epoch {
             ..0 => i32::try_from(fresh_epoch).unwrap_or(0),
             epoch => epoch,
         };
-        let mut blank = StoredQueue { state_epoch, ..StoredQueue::default() };
+        let mut blank = StoredQueue {
+            state_epoch,
+            ..StoredQueue::default()
+        };
         blank.progress.merge(start, &[]);
 
         // A group deletes old keyed queues through its queue with the empty key. So that one gets the higher limit.
         let has_key = keyed::key_of(&key.0).is_some_and(|key| !key.is_empty());
-        let bytes_max = if has_key { KEYED_BYTES_MAX } else { SHARD_BYTES_MAX };
-        if !self.has_capacity(&key.0, partition_indexes.len() * blank.snapshot_size(key), bytes_max)
-        {
+        let bytes_max = if has_key {
+            KEYED_BYTES_MAX
+        } else {
+            SHARD_BYTES_MAX
+        };
+        if !self.has_capacity(
+            &key.0,
+            partition_indexes.len() * blank.snapshot_size(key),
+            bytes_max,
+        ) {
             self.has_met_limit = true;
             return Err(StateError::Invalid);
         }
@@ -403,8 +462,10 @@ impl ShareStateShard {
         let policy = self.accounts.as_ref().map(|accounts| accounts.policy());
         let group = keyed::group_of(name);
         let resource = Resource::group(group);
-        let Some(acls) =
-            policy.as_ref().map(|policy| policy.acls()).filter(|acls| acls.any_covers(resource))
+        let Some(acls) = policy
+            .as_ref()
+            .map(|policy| policy.acls())
+            .filter(|acls| acls.any_covers(resource))
         else {
             return self.checkpoint_bytes + added_bytes <= bytes_max;
         };
@@ -412,9 +473,17 @@ impl ShareStateShard {
         // Count all groups under the ACL's prefix. Without a prefix, count this group alone, because it can have a queue for each of very many record keys.
         let scope = acls.longest_allowed_prefix(resource);
         let prefix = scope.unwrap_or(group);
-        let first_key = (Arc::from(prefix), QueueId { topic: [0; 16], partition: i32::MIN });
-        let with_prefix =
-            self.queues.range(first_key..).take_while(|((queue, _), _)| queue.starts_with(prefix));
+        let first_key = (
+            Arc::from(prefix),
+            QueueId {
+                topic: [0; 16],
+                partition: i32::MIN,
+            },
+        );
+        let with_prefix = self
+            .queues
+            .range(first_key..)
+            .take_while(|((queue, _), _)| queue.starts_with(prefix));
         let in_scope = with_prefix
             .filter(|((queue, _), _)| scope.is_some() || keyed::group_of(queue) == group);
         share::fits_user_limit((self.checkpoint_bytes, bytes_max), added_bytes, || {
@@ -429,8 +498,10 @@ impl ShareStateShard {
         end_offset: Offset,
         records: &mut Vec<CoordinatorRecord>,
     ) {
-        let of_group =
-            self.queues.range(marker..).take_while(|(key, _)| key.0.starts_with(&*marker.0));
+        let of_group = self
+            .queues
+            .range(marker..)
+            .take_while(|(key, _)| key.0.starts_with(&*marker.0));
         let obsolete =
             of_group.filter(|(key, queue)| key.1 == marker.1 && queue.progress.end() < end_offset);
         for key in obsolete.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
@@ -498,14 +569,30 @@ impl StoredQueue {
     }
 
     fn to_state(&self, id: QueueId, ranges: Vec<StateRange>) -> QueueState {
-        let StoredQueue { state_epoch, leader_epoch, .. } = *self;
+        let StoredQueue {
+            state_epoch,
+            leader_epoch,
+            ..
+        } = *self;
         let done = i32::try_from(self.progress.done_count()).unwrap_or(i32::MAX);
-        QueueState { id, state_epoch, leader_epoch, start: self.progress.start(), done, ranges }
+        QueueState {
+            id,
+            state_epoch,
+            leader_epoch,
+            start: self.progress.start(),
+            done,
+            ranges,
+        }
     }
 
     fn snapshot(&mut self, key: &QueueKey, written: Timestamp) -> Vec<CoordinatorRecord> {
         self.snapshot_epoch = self.snapshot_epoch.wrapping_add(1);
-        self.to_records(key, StateRecordType::Snapshot, written, &self.progress.ranges())
+        self.to_records(
+            key,
+            StateRecordType::Snapshot,
+            written,
+            &self.progress.ranges(),
+        )
     }
 
     /// Encodes the delivery state `ranges` as records for `__share_group_state`. The first record has `first_type`. Updates follow for the ranges that do not fit into it. Without ranges, there is still one record.
@@ -516,14 +603,24 @@ impl StoredQueue {
         write_timestamp: Timestamp,
         ranges: &[StateRange],
     ) -> Vec<CoordinatorRecord> {
-        let parts = ranges.chunks(RANGES_MAX).chain(ranges.is_empty().then_some(ranges));
+        let parts = ranges
+            .chunks(RANGES_MAX)
+            .chain(ranges.is_empty().then_some(ranges));
         let record = |(part, kind): (&[StateRange], StateRecordType)| {
             let state = self.to_state(key.1, part.to_vec());
-            StateRecordValue { snapshot_epoch: self.snapshot_epoch, write_timestamp, state }
-                .to_record(kind, &key.0)
+            StateRecordValue {
+                snapshot_epoch: self.snapshot_epoch,
+                write_timestamp,
+                state,
+            }
+            .to_record(kind, &key.0)
         };
         parts
-            .zip([first_type].into_iter().chain(std::iter::repeat(StateRecordType::Update)))
+            .zip(
+                [first_type]
+                    .into_iter()
+                    .chain(std::iter::repeat(StateRecordType::Update)),
+            )
             .map(record)
             .collect()
     }

@@ -35,14 +35,20 @@ impl QueueConfig {
     pub(super) fn stored_hold(&self, token: i64, until: Duration) -> Hold {
         Hold {
             token,
-            until: self.clock_origin.plus_ms(until.as_millis().try_into().unwrap_or(i64::MAX)),
+            until: self
+                .clock_origin
+                .plus_ms(until.as_millis().try_into().unwrap_or(i64::MAX)),
         }
     }
 
     /// The inverse of [`QueueConfig::stored_hold`].
     pub(super) fn deadline_of(&self, hold: Hold) -> Duration {
         Duration::from_millis(
-            hold.until.0.saturating_sub(self.clock_origin.0).try_into().unwrap_or(0),
+            hold.until
+                .0
+                .saturating_sub(self.clock_origin.0)
+                .try_into()
+                .unwrap_or(0),
         )
     }
 
@@ -96,13 +102,19 @@ impl FetchBudget {
     /// Allows at most `records` records, even if that ends the response inside a batch.
     #[must_use]
     pub fn strict(records: i64) -> FetchBudget {
-        FetchBudget { is_strict: true, ..FetchBudget::whole_batches(records) }
+        FetchBudget {
+            is_strict: true,
+            ..FetchBudget::whole_batches(records)
+        }
     }
 
     /// Sets what a failed last attempt of this consumer leads to.
     #[must_use]
     pub fn with_last_attempt(self, last_attempt: LastAttempt) -> FetchBudget {
-        FetchBudget { last_attempt, ..self }
+        FetchBudget {
+            last_attempt,
+            ..self
+        }
     }
 
     /// How many more records the response takes.
@@ -203,8 +215,14 @@ impl InFlightSnapshot {
     /// A record's delivery state, and how often it was delivered. `None` if it is done.
     #[must_use]
     pub fn delivery_state(&self, offset: Offset) -> Option<(InFlightState, i16)> {
-        let index = self.in_flight.partition_point(|(offsets, ..)| offsets.end <= offset);
-        match self.in_flight.get(index).filter(|(offsets, ..)| offsets.start <= offset) {
+        let index = self
+            .in_flight
+            .partition_point(|(offsets, ..)| offsets.end <= offset);
+        match self
+            .in_flight
+            .get(index)
+            .filter(|(offsets, ..)| offsets.start <= offset)
+        {
             Some((_, deliveries, state)) => Some((state.clone(), *deliveries)),
             None => (offset >= self.end).then_some((InFlightState::Ready, 0)),
         }
@@ -213,7 +231,9 @@ impl InFlightSnapshot {
     /// The first offset that is not done.
     #[must_use]
     pub fn start(&self) -> Offset {
-        self.in_flight.first().map_or(self.end, |(offsets, ..)| offsets.start)
+        self.in_flight
+            .first()
+            .map_or(self.end, |(offsets, ..)| offsets.start)
     }
 }
 
@@ -232,20 +252,32 @@ impl Lease {
     #[must_use]
     pub fn new(token: i64, until: Duration) -> Lease {
         let holder = Lease::holder_of(token);
-        Lease { token, holder, until, is_sequential: false, last_attempt: LastAttempt::Counts }
+        Lease {
+            token,
+            holder,
+            until,
+            is_sequential: false,
+            last_attempt: LastAttempt::Counts,
+        }
     }
 
     /// Like [`Lease::new`], for a consumer that processes a response in order. It may get several
     /// records with the same ordering key.
     #[must_use]
     pub fn sequential(token: i64, until: Duration) -> Lease {
-        Lease { is_sequential: true, ..Lease::new(token, until) }
+        Lease {
+            is_sequential: true,
+            ..Lease::new(token, until)
+        }
     }
 
     /// Sets what a failed last attempt of this consumer leads to.
     #[must_use]
     pub fn with_last_attempt(self, last_attempt: LastAttempt) -> Lease {
-        Lease { last_attempt, ..self }
+        Lease {
+            last_attempt,
+            ..self
+        }
     }
 
     /// Returns the holder of the lease with this token.

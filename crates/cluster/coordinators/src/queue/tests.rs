@@ -15,7 +15,10 @@ use records::delivery::{QueueId, QueueState, StateOperation, StateOutcome};
 use super::{QueueConfig, ShareStateShard, StateRequest};
 use crate::CoordinatorRecord;
 
-const ID: QueueId = QueueId { topic: [7; 16], partition: 0 };
+const ID: QueueId = QueueId {
+    topic: [7; 16],
+    partition: 0,
+};
 
 const RULES: QueueConfig = QueueConfig {
     lock_duration: Duration::from_secs(30),
@@ -38,7 +41,11 @@ struct Store {
 
 impl Store {
     fn new() -> Store {
-        Store { shard: ShareStateShard::new(CHECKPOINT_BYTES), log: Vec::new(), partitions: 1 }
+        Store {
+            shard: ShareStateShard::new(CHECKPOINT_BYTES),
+            log: Vec::new(),
+            partitions: 1,
+        }
     }
 
     fn ask(&mut self, operation: StateOperation, state: QueueState) -> StateOutcome {
@@ -46,8 +53,11 @@ impl Store {
     }
 
     fn ask_as(&mut self, name: &str, operation: StateOperation, state: QueueState) -> StateOutcome {
-        let request =
-            StateRequest { group: name.into(), operation, queues: vec![(state, self.partitions)] };
+        let request = StateRequest {
+            group: name.into(),
+            operation,
+            queues: vec![(state, self.partitions)],
+        };
         let effects = self.shard.handle(Timestamp(5), request);
         self.append(effects).remove(0)
     }
@@ -63,13 +73,18 @@ impl Store {
     fn open(&mut self, epoch: i32) -> StateOutcome {
         self.ask(
             StateOperation::Open,
-            QueueState { leader_epoch: epoch.into(), ..QueueState::empty(ID) },
+            QueueState {
+                leader_epoch: epoch.into(),
+                ..QueueState::empty(ID)
+            },
         )
     }
 
     fn crash(&mut self) {
         self.shard = ShareStateShard::new(CHECKPOINT_BYTES);
-        self.log.iter().for_each(|record| self.shard.replay(&record.key, record.value.as_deref()));
+        self.log
+            .iter()
+            .for_each(|record| self.shard.replay(&record.key, record.value.as_deref()));
     }
 }
 
@@ -101,12 +116,18 @@ impl crate::accounts::Accounts for Prefixes {
 #[test]
 fn the_groups_of_one_rule_leave_room_for_other_queues() {
     let shard = ShareStateShard::new(usize::MAX).with_acl_limits(std::sync::Arc::new(Prefixes));
-    let mut store = Store { shard, log: Vec::new(), partitions: 300 };
+    let mut store = Store {
+        shard,
+        log: Vec::new(),
+        partitions: 300,
+    };
     let taken = ["a", "b"].map(|prefix| {
         let is_created = |number: &i32| {
             store.log.clear();
             let name = format!("{prefix}{number:02000}");
-            store.ask_as(&name, StateOperation::Open, QueueState::empty(ID)).is_ok()
+            store
+                .ask_as(&name, StateOperation::Open, QueueState::empty(ID))
+                .is_ok()
         };
         (0..200).take_while(is_created).count()
     });

@@ -32,7 +32,9 @@ pub(crate) struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     pub(crate) const fn new(bytes: &'a [u8]) -> Self {
-        Self { remaining: Cursor(bytes) }
+        Self {
+            remaining: Cursor(bytes),
+        }
     }
 
     pub(crate) fn take(&mut self, len: usize) -> Result<&'a [u8], MalformedRecord> {
@@ -91,13 +93,16 @@ impl<'a> Reader<'a> {
     }
 
     pub(crate) fn string(&mut self) -> Result<&'a str, MalformedRecord> {
-        self.nullable_string()?.ok_or(MalformedRecord::InvalidLength)
+        self.nullable_string()?
+            .ok_or(MalformedRecord::InvalidLength)
     }
 
     /// The length of a compact string, byte field or array; `None` if the field is null.
     pub(crate) fn compact_len(&mut self) -> Result<Option<usize>, MalformedRecord> {
         let len = self.varint()?.checked_sub(1);
-        len.map(usize::try_from).transpose().map_err(|_| MalformedRecord::InvalidLength)
+        len.map(usize::try_from)
+            .transpose()
+            .map_err(|_| MalformedRecord::InvalidLength)
     }
 
     pub(crate) fn compact_nullable_string(&mut self) -> Result<Option<&'a str>, MalformedRecord> {
@@ -105,7 +110,8 @@ impl<'a> Reader<'a> {
     }
 
     pub(crate) fn compact_string(&mut self) -> Result<&'a str, MalformedRecord> {
-        self.compact_nullable_string()?.ok_or(MalformedRecord::InvalidLength)
+        self.compact_nullable_string()?
+            .ok_or(MalformedRecord::InvalidLength)
     }
 
     /// The length of a byte field or array with a length of four bytes.
@@ -165,7 +171,10 @@ pub(crate) fn put_nullable_string(out: &mut Vec<u8>, text: Option<&str>) {
 /// Appends a compact string.
 pub(crate) fn put_compact_string(out: &mut Vec<u8>, text: &str) {
     let text = truncate_string(text);
-    put_varint(out, u32::try_from(text.len()).unwrap_or(0).saturating_add(1));
+    put_varint(
+        out,
+        u32::try_from(text.len()).unwrap_or(0).saturating_add(1),
+    );
     out.extend_from_slice(text.as_bytes());
 }
 
@@ -186,6 +195,9 @@ fn truncate_string(text: &str) -> &str {
     if text.len() <= MAX {
         return text;
     }
-    let end = (0..=MAX).rev().find(|&end| text.is_char_boundary(end)).unwrap_or(0);
+    let end = (0..=MAX)
+        .rev()
+        .find(|&end| text.is_char_boundary(end))
+        .unwrap_or(0);
     text.get(..end).unwrap_or("")
 }

@@ -97,9 +97,15 @@ impl GroupMetadata {
         let generation = reader.i32()?;
         let protocol = read_nullable_string(&mut reader, flexible)?.map(ToOwned::to_owned);
         let leader = read_nullable_string(&mut reader, flexible)?.map(ToOwned::to_owned);
-        let state_since = if version >= 2 { Timestamp(reader.i64()?) } else { Timestamp::NONE };
+        let state_since = if version >= 2 {
+            Timestamp(reader.i64()?)
+        } else {
+            Timestamp::NONE
+        };
         let count = if flexible {
-            reader.compact_len()?.ok_or(MalformedRecord::InvalidLength)?
+            reader
+                .compact_len()?
+                .ok_or(MalformedRecord::InvalidLength)?
         } else {
             reader.len()?
         };
@@ -111,7 +117,14 @@ impl GroupMetadata {
         if flexible {
             reader.tagged_fields(|_, _| Ok(()))?;
         }
-        Ok(Self { protocol_type, generation, protocol, leader, state_since, members })
+        Ok(Self {
+            protocol_type,
+            generation,
+            protocol,
+            leader,
+            state_since,
+            members,
+        })
     }
 }
 
@@ -119,8 +132,11 @@ impl GroupMetadata {
 fn decode_member(reader: &mut Reader<'_>, version: i16) -> Result<MemberMetadata, MalformedRecord> {
     let flexible = version >= 4;
     let member_id = read_string(reader, flexible)?.into();
-    let instance_id =
-        if version >= 3 { read_nullable_string(reader, flexible)?.map(Arc::from) } else { None };
+    let instance_id = if version >= 3 {
+        read_nullable_string(reader, flexible)?.map(Arc::from)
+    } else {
+        None
+    };
     let client_id = read_string(reader, flexible)?.into();
     let client_host = read_string(reader, flexible)?.into();
     let rebalance_timeout = if version >= 1 { reader.i32()? } else { -1 };
@@ -155,16 +171,28 @@ fn member_size_bound(member: &MemberMetadata) -> usize {
 }
 
 fn read_string<'a>(reader: &mut Reader<'a>, flexible: bool) -> Result<&'a str, MalformedRecord> {
-    if flexible { reader.compact_string() } else { reader.string() }
+    if flexible {
+        reader.compact_string()
+    } else {
+        reader.string()
+    }
 }
 
 fn read_nullable_string<'a>(
     reader: &mut Reader<'a>,
     flexible: bool,
 ) -> Result<Option<&'a str>, MalformedRecord> {
-    if flexible { reader.compact_nullable_string() } else { reader.nullable_string() }
+    if flexible {
+        reader.compact_nullable_string()
+    } else {
+        reader.nullable_string()
+    }
 }
 
 fn read_bytes<'a>(reader: &mut Reader<'a>, flexible: bool) -> Result<&'a [u8], MalformedRecord> {
-    if flexible { reader.compact_bytes() } else { reader.bytes() }
+    if flexible {
+        reader.compact_bytes()
+    } else {
+        reader.bytes()
+    }
 }

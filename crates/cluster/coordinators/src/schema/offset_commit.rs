@@ -42,7 +42,11 @@ pub fn offset_key(group: &str, topic: &str, partition: i32) -> Vec<u8> {
 #[must_use]
 pub fn encode_offset(offset: &CommittedOffset) -> Vec<u8> {
     let mut out = Vec::with_capacity(48 + offset.metadata.len());
-    let version: i16 = if offset.expire_timestamp.is_some() { 1 } else { 4 };
+    let version: i16 = if offset.expire_timestamp.is_some() {
+        1
+    } else {
+        4
+    };
     out.extend_from_slice(&version.to_be_bytes());
     out.extend_from_slice(&offset.offset.0.to_be_bytes());
 
@@ -60,7 +64,10 @@ pub fn encode_offset(offset: &CommittedOffset) -> Vec<u8> {
     out.extend_from_slice(&offset.leader_epoch.0.to_be_bytes());
     put_compact_string(&mut out, &offset.metadata);
     out.extend_from_slice(&offset.commit_timestamp.0.to_be_bytes());
-    put_varint(&mut out, u32::from(offset.topic_id.is_some()) + u32::from(has_commit_epoch));
+    put_varint(
+        &mut out,
+        u32::from(offset.topic_id.is_some()) + u32::from(has_commit_epoch),
+    );
     if let Some(id) = offset.topic_id {
         // Tag 0, sixteen bytes.
         out.extend([0, 16]);
@@ -86,10 +93,22 @@ pub fn decode_offset(bytes: &[u8]) -> Result<CommittedOffset, MalformedRecord> {
     }
 
     let offset = Offset(reader.i64()?);
-    let leader_epoch = if version >= 3 { LeaderEpoch(reader.i32()?) } else { LeaderEpoch::NONE };
-    let metadata = if version >= 4 { reader.compact_string()? } else { reader.string()? };
+    let leader_epoch = if version >= 3 {
+        LeaderEpoch(reader.i32()?)
+    } else {
+        LeaderEpoch::NONE
+    };
+    let metadata = if version >= 4 {
+        reader.compact_string()?
+    } else {
+        reader.string()?
+    };
     let commit_timestamp = Timestamp(reader.i64()?);
-    let expire = if version == 1 { Timestamp(reader.i64()?) } else { Timestamp::NONE };
+    let expire = if version == 1 {
+        Timestamp(reader.i64()?)
+    } else {
+        Timestamp::NONE
+    };
 
     let mut topic_id = None;
     let mut commit_leader_epoch = LeaderEpoch::NONE;

@@ -35,10 +35,17 @@ pub(crate) fn decode_subscription(
     let topics = topics.collect::<Result<_, _>>()?;
     read_user_data(reader)?;
     // Some clients declare version 1 and write version 0.
-    let owned = if version >= 1 { read_partitions(reader).unwrap_or_default() } else { Vec::new() };
+    let owned = if version >= 1 {
+        read_partitions(reader).unwrap_or_default()
+    } else {
+        Vec::new()
+    };
     // The generation comes before the rack, and is skipped.
-    let rack_id =
-        if version >= 3 { reader.i32().and_then(|_| reader.nullable_string())? } else { None };
+    let rack_id = if version >= 3 {
+        reader.i32().and_then(|_| reader.nullable_string())?
+    } else {
+        None
+    };
     Ok(ConsumerSubscription {
         topics,
         owned,
@@ -55,7 +62,10 @@ pub(crate) fn decode_assignment(
     }
     let reader = &mut Reader::new(bytes);
     read_version(reader)?;
-    Ok((read_partitions(reader)?, !read_user_data(reader)?.is_empty()))
+    Ok((
+        read_partitions(reader)?,
+        !read_user_data(reader)?.is_empty(),
+    ))
 }
 
 /// Encodes a `ConsumerProtocolSubscription` in version 0, which every client reads.
@@ -74,7 +84,11 @@ pub(crate) fn encode_assignment(topics: &PartitionsByTopic) -> Vec<u8> {
     for (topic, partitions) in topics {
         put_string(&mut out, topic);
         put_len(&mut out, partitions.len());
-        out.extend(partitions.iter().flat_map(|partition| partition.to_be_bytes()));
+        out.extend(
+            partitions
+                .iter()
+                .flat_map(|partition| partition.to_be_bytes()),
+        );
     }
     // No user data.
     put_bytes(&mut out, &[]);
@@ -83,7 +97,11 @@ pub(crate) fn encode_assignment(topics: &PartitionsByTopic) -> Vec<u8> {
 
 fn read_version(reader: &mut Reader<'_>) -> Result<i16, MalformedRecord> {
     let version = reader.i16()?;
-    if version < 0 { Err(MalformedRecord::UnknownVersion(version)) } else { Ok(version) }
+    if version < 0 {
+        Err(MalformedRecord::UnknownVersion(version))
+    } else {
+        Ok(version)
+    }
 }
 
 fn read_user_data<'a>(reader: &mut Reader<'a>) -> Result<&'a [u8], MalformedRecord> {
@@ -95,7 +113,12 @@ fn read_user_data<'a>(reader: &mut Reader<'a>) -> Result<&'a [u8], MalformedReco
 fn read_partitions(reader: &mut Reader<'_>) -> Result<PartitionsByTopic, MalformedRecord> {
     let topics = (0..reader.len()?).map(|_| {
         let name = reader.string()?.into();
-        Ok((name, (0..reader.len()?).map(|_| reader.i32()).collect::<Result<_, _>>()?))
+        Ok((
+            name,
+            (0..reader.len()?)
+                .map(|_| reader.i32())
+                .collect::<Result<_, _>>()?,
+        ))
     });
     topics.collect()
 }

@@ -50,13 +50,20 @@ fn bytes(hex: &str) -> Vec<u8> {
         .filter(|c| !c.is_whitespace())
         .map(|c| u8::try_from(c.to_digit(16).unwrap()).unwrap())
         .collect();
-    digits.chunks(2).map(|pair| pair[0] << 4 | pair[1]).collect()
+    digits
+        .chunks(2)
+        .map(|pair| pair[0] << 4 | pair[1])
+        .collect()
 }
 
 fn offset(version: usize) -> CommittedOffset {
     CommittedOffset {
         offset: Offset(1_234_567_890_123),
-        leader_epoch: if version >= 3 { LeaderEpoch(5) } else { LeaderEpoch::NONE },
+        leader_epoch: if version >= 3 {
+            LeaderEpoch(5)
+        } else {
+            LeaderEpoch::NONE
+        },
         commit_leader_epoch: LeaderEpoch::NONE,
         metadata: "note".into(),
         commit_timestamp: Timestamp(1_700_000_000_000),
@@ -72,7 +79,11 @@ fn group(version: usize) -> GroupMetadata {
         generation: 3,
         protocol: Some("range".to_owned()),
         leader: Some("c-1".to_owned()),
-        state_since: if version >= 2 { Timestamp(1_700_000_000_001) } else { Timestamp::NONE },
+        state_since: if version >= 2 {
+            Timestamp(1_700_000_000_001)
+        } else {
+            Timestamp::NONE
+        },
         members: vec![
             MemberMetadata {
                 member_id: "c-1".into(),
@@ -100,26 +111,44 @@ fn group(version: usize) -> GroupMetadata {
 
 #[test]
 fn keys_are_kafkas() {
-    let key = OffsetKey { group: "grüße".to_owned(), topic: "topic".to_owned(), partition: 7 };
-    assert_eq!(offset_key(&key.group, &key.topic, key.partition), bytes(OFFSET_KEY));
+    let key = OffsetKey {
+        group: "grüße".to_owned(),
+        topic: "topic".to_owned(),
+        partition: 7,
+    };
+    assert_eq!(
+        offset_key(&key.group, &key.topic, key.partition),
+        bytes(OFFSET_KEY)
+    );
     assert_eq!(decode_key(&bytes(OFFSET_KEY)), Ok(Key::Offset(key.clone())));
     let mut version_0 = bytes(OFFSET_KEY);
     version_0[1] = 0;
     assert_eq!(decode_key(&version_0), Ok(Key::Offset(key)));
     assert_eq!(group_key("grüße"), bytes(GROUP_KEY));
-    assert_eq!(decode_key(&bytes(GROUP_KEY)), Ok(Key::Group("grüße".to_owned())));
+    assert_eq!(
+        decode_key(&bytes(GROUP_KEY)),
+        Ok(Key::Group("grüße".to_owned()))
+    );
     assert_eq!(decode_key(&[0, 3, 9, 9]), Ok(Key::Unknown(3)));
 }
 
 #[test]
 fn offset_values_are_kafkas() {
     for (version, hex) in OFFSET_VALUES.iter().enumerate() {
-        assert_eq!(decode_offset(&bytes(hex)), Ok(offset(version)), "version {version}");
+        assert_eq!(
+            decode_offset(&bytes(hex)),
+            Ok(offset(version)),
+            "version {version}"
+        );
     }
 
     for version in [1, 4] {
         let hex = OFFSET_VALUES[version];
-        assert_eq!(encode_offset(&offset(version)), bytes(hex), "version {version}");
+        assert_eq!(
+            encode_offset(&offset(version)),
+            bytes(hex),
+            "version {version}"
+        );
     }
 
     let plain = CommittedOffset {
@@ -138,7 +167,11 @@ fn offset_values_are_kafkas() {
 #[test]
 fn group_values_are_kafkas() {
     for (version, hex) in GROUP_VALUES.iter().enumerate() {
-        assert_eq!(GroupMetadata::decode(&bytes(hex)), Ok(group(version)), "version {version}");
+        assert_eq!(
+            GroupMetadata::decode(&bytes(hex)),
+            Ok(group(version)),
+            "version {version}"
+        );
     }
 
     assert_eq!(group(3).encode(), bytes(GROUP_VALUES[3]));
@@ -157,21 +190,36 @@ fn group_values_are_kafkas() {
 #[test]
 fn topics_of_every_version_of_a_subscription() {
     for (version, hex) in SUBSCRIPTIONS.iter().enumerate() {
-        assert_eq!(subscribed_topics(&bytes(hex)), Ok(vec!["t1", "t2"]), "version {version}");
+        assert_eq!(
+            subscribed_topics(&bytes(hex)),
+            Ok(vec!["t1", "t2"]),
+            "version {version}"
+        );
     }
-    assert_eq!(subscribed_topics(b"anything"), Err(MalformedRecord::Truncated));
+    assert_eq!(
+        subscribed_topics(b"anything"),
+        Err(MalformedRecord::Truncated)
+    );
     assert_eq!(subscribed_topics(&[]), Err(MalformedRecord::Truncated));
-    assert_eq!(subscribed_topics(&[0xff; 8]), Err(MalformedRecord::UnknownVersion(-1)));
+    assert_eq!(
+        subscribed_topics(&[0xff; 8]),
+        Err(MalformedRecord::UnknownVersion(-1))
+    );
     // A billion topics in four bytes.
-    assert_eq!(subscribed_topics(&[0, 0, 0x3b, 0x9a, 0xca, 0]), Err(MalformedRecord::Truncated));
+    assert_eq!(
+        subscribed_topics(&[0, 0, 0x3b, 0x9a, 0xca, 0]),
+        Err(MalformedRecord::Truncated)
+    );
 }
 
 #[test]
 fn every_truncation_is_an_error() {
-    let whole = OFFSET_VALUES
-        .iter()
-        .map(|hex| (hex, true))
-        .chain(GROUP_VALUES.iter().chain([&GROUP_VALUE_EMPTY]).map(|hex| (hex, false)));
+    let whole = OFFSET_VALUES.iter().map(|hex| (hex, true)).chain(
+        GROUP_VALUES
+            .iter()
+            .chain([&GROUP_VALUE_EMPTY])
+            .map(|hex| (hex, false)),
+    );
     for (hex, is_offset) in whole {
         let bytes = bytes(hex);
         for end in 0..bytes.len() {
@@ -188,9 +236,18 @@ fn every_truncation_is_an_error() {
 
 #[test]
 fn versions_of_the_future_are_named() {
-    assert_eq!(decode_offset(&[0, 5]), Err(MalformedRecord::UnknownVersion(5)));
-    assert_eq!(GroupMetadata::decode(&[0, 5]), Err(MalformedRecord::UnknownVersion(5)));
-    assert_eq!(GroupMetadata::decode(&[0xff, 0xff]), Err(MalformedRecord::UnknownVersion(-1)));
+    assert_eq!(
+        decode_offset(&[0, 5]),
+        Err(MalformedRecord::UnknownVersion(5))
+    );
+    assert_eq!(
+        GroupMetadata::decode(&[0, 5]),
+        Err(MalformedRecord::UnknownVersion(5))
+    );
+    assert_eq!(
+        GroupMetadata::decode(&[0xff, 0xff]),
+        Err(MalformedRecord::UnknownVersion(-1))
+    );
 }
 
 #[test]
@@ -198,7 +255,10 @@ fn a_billion_members_are_not_allocated() {
     let mut value = bytes(GROUP_VALUE_EMPTY);
     let at = value.len() - 4;
     value.splice(at.., 1_000_000_000_i32.to_be_bytes());
-    assert_eq!(GroupMetadata::decode(&value), Err(MalformedRecord::Truncated));
+    assert_eq!(
+        GroupMetadata::decode(&value),
+        Err(MalformedRecord::Truncated)
+    );
 }
 
 #[test]

@@ -29,7 +29,13 @@ impl GroupShard {
         let has_capacity = self.has_capacity_for_group(&request.group_id);
         let config = &self.config;
         let timers = &mut self.timers;
-        let context = &mut Context { config, timers, now, wall_time, effects };
+        let context = &mut Context {
+            config,
+            timers,
+            now,
+            wall_time,
+            effects,
+        };
         let session_timeout =
             Duration::from_millis(u64::try_from(request.session_timeout_ms).unwrap_or(0));
         let error = if request.group_id.is_empty() {
@@ -62,7 +68,12 @@ impl GroupShard {
         }
 
         if !request.member_id.is_empty() {
-            return refuse_join(context, token, GroupError::UnknownMemberId, &request.member_id);
+            return refuse_join(
+                context,
+                token,
+                GroupError::UnknownMemberId,
+                &request.member_id,
+            );
         }
         if !has_capacity {
             return refuse_join(context, token, GroupError::GroupMaxSizeReached, "");
@@ -92,13 +103,23 @@ impl GroupShard {
     ) {
         let config = &self.config;
         let timers = &mut self.timers;
-        let context = &mut Context { config, timers, now, wall_time, effects };
+        let context = &mut Context {
+            config,
+            timers,
+            now,
+            wall_time,
+            effects,
+        };
         if request.group_id.is_empty() {
             return context.reply(token, GroupReply::Sync(Err(GroupError::InvalidGroupId)));
         }
 
         match self.groups.get_mut(request.group_id.as_str()) {
-            Some(Group { id, managed: Some(managed), .. }) => {
+            Some(Group {
+                id,
+                managed: Some(managed),
+                ..
+            }) => {
                 let view = ClusterView::for_group(&*self.cluster, id, managed.group_type);
                 let outcome = managed.classic_sync(context, &view, &request);
                 context.reply(token, GroupReply::Sync(outcome));
@@ -122,10 +143,20 @@ impl GroupShard {
 
         let config = &self.config;
         let timers = &mut self.timers;
-        let context = &mut Context { config, timers, now, wall_time, effects };
+        let context = &mut Context {
+            config,
+            timers,
+            now,
+            wall_time,
+            effects,
+        };
         let group = self.groups.get_mut(request.group_id.as_str());
         match group.ok_or(GroupError::UnknownMemberId)? {
-            Group { id, managed: Some(managed), .. } => {
+            Group {
+                id,
+                managed: Some(managed),
+                ..
+            } => {
                 let view = ClusterView::for_group(&*self.cluster, id, managed.group_type);
                 managed.classic_heartbeat(context, &view, request)
             }
@@ -148,7 +179,13 @@ impl GroupShard {
 
         let config = &self.config;
         let timers = &mut self.timers;
-        let context = &mut Context { config, timers, now, wall_time, effects };
+        let context = &mut Context {
+            config,
+            timers,
+            now,
+            wall_time,
+            effects,
+        };
         let group = self.groups.get_mut(request.group_id.as_str());
         let group = group.ok_or(GroupError::UnknownMemberId)?;
         let left = group.leave(context, request.members);
@@ -158,22 +195,21 @@ impl GroupShard {
 
     /// Describes a group for DescribeGroups. A share group, a streams group or an unknown one is reported as not found, unless it has RocketMQ consumers as members.
     pub(super) fn describe(&self, group_id: String) -> GroupDescription {
-        if let Some(member_list) =
-            self.groups.get(group_id.as_str()).and_then(Group::active_rocketmq_members)
+        if let Some(member_list) = self
+            .groups
+            .get(group_id.as_str())
+            .and_then(Group::active_rocketmq_members)
         {
             return super::member_lists::describe(group_id, member_list);
         }
         match self.groups.get(group_id.as_str()) {
             Some(group @ Group { managed: None, .. }) => group.describe(),
-            Some(Group { managed: Some(managed), .. })
-                if managed.group_type == GroupType::Consumer =>
-            {
-                managed.describe_as_classic(&ClusterView::for_group(
-                    &*self.cluster,
-                    &group_id,
-                    managed.group_type,
-                ))
-            }
+            Some(Group {
+                managed: Some(managed),
+                ..
+            }) if managed.group_type == GroupType::Consumer => managed.describe_as_classic(
+                &ClusterView::for_group(&*self.cluster, &group_id, managed.group_type),
+            ),
             _ => GroupDescription {
                 group_id,
                 error: Some(GroupError::GroupIdNotFound),
@@ -188,7 +224,10 @@ impl GroupShard {
     /// Lists the groups with one of the filter's states and types. An empty list in the filter matches all.
     pub(super) fn list(&self, filter: &ListFilter) -> Vec<ListedGroup> {
         let matches_filter = |allowed: &[String], value: &str| {
-            allowed.is_empty() || allowed.iter().any(|entry| entry.eq_ignore_ascii_case(value))
+            allowed.is_empty()
+                || allowed
+                    .iter()
+                    .any(|entry| entry.eq_ignore_ascii_case(value))
         };
         self.groups
             .values()
@@ -215,14 +254,20 @@ impl GroupShard {
         group_id: &str,
         effects: &mut Effects,
     ) -> Result<(), GroupError> {
-        let group = self.groups.get_mut(group_id).ok_or(GroupError::GroupIdNotFound)?;
+        let group = self
+            .groups
+            .get_mut(group_id)
+            .ok_or(GroupError::GroupIdNotFound)?;
         if !group.is_empty() {
             return Err(GroupError::NonEmptyGroup);
         }
         let (removed, _) =
-            group.offsets.remove_where(group_id, usize::MAX, &mut effects.records, |_, _| true);
+            group
+                .offsets
+                .remove_where(group_id, usize::MAX, &mut effects.records, |_, _| true);
         self.offset_count -= removed;
-        self.pending_offsets.remove_where(group_id, &mut effects.records, |_, _| true);
+        self.pending_offsets
+            .remove_where(group_id, &mut effects.records, |_, _| true);
         self.delete_empty_group(group_id, effects);
         Ok(())
     }
@@ -238,7 +283,9 @@ impl GroupShard {
                 self.timers.cancel(&mut member_list.timer);
             }
             match group.managed.take() {
-                Some(managed) => effects.records.extend(managed.into_tombstones(&mut self.timers)),
+                Some(managed) => effects
+                    .records
+                    .extend(managed.into_tombstones(&mut self.timers)),
                 None => effects.records.push(group.to_tombstone()),
             }
             group.cancel_timers(&mut self.timers);
@@ -249,7 +296,10 @@ impl GroupShard {
     pub(super) fn add_group(&mut self, now: Duration, mut group: Group) {
         let due = now.saturating_add(self.config.offsets_check_interval);
         let id = Arc::clone(&group.id);
-        self.timers.arm(&mut group.offsets_timer, due, || TimerKey::Offsets { group: id });
+        self.timers
+            .arm(&mut group.offsets_timer, due, || TimerKey::Offsets {
+                group: id,
+            });
         self.groups.insert(Arc::clone(&group.id), group);
     }
 }

@@ -47,7 +47,10 @@ impl GroupShard {
         }
 
         if request.epoch > 0
-            && self.groups.get(lookup.id).is_none_or(|group| group.managed.is_none())
+            && self
+                .groups
+                .get(lookup.id)
+                .is_none_or(|group| group.managed.is_none())
         {
             // The group expired or was converted while the member was away. This error makes it join
             // again, whereas clients give up after `GroupIdNotFound`.
@@ -102,7 +105,9 @@ impl GroupShard {
         if group_type == GroupType::Share
             && let Some(member_list) = &group.rocketmq_members
         {
-            description.members.extend(self.describe_observers(member_list));
+            description
+                .members
+                .extend(self.describe_observers(member_list));
         }
         Ok(description)
     }
@@ -112,7 +117,11 @@ impl GroupShard {
         &mut self,
         (now, wall_time): (Duration, Timestamp),
         view: &ClusterView,
-        &GroupLookup { id, group_type, may_create }: &GroupLookup<'_>,
+        &GroupLookup {
+            id,
+            group_type,
+            may_create,
+        }: &GroupLookup<'_>,
         effects: &mut Effects,
         change: impl FnOnce(&mut ManagedGroup, &mut Context<'_>) -> Result<T, DetailedGroupError>,
     ) -> Result<T, DetailedGroupError> {
@@ -121,14 +130,26 @@ impl GroupShard {
         let has_capacity = self.has_capacity_for_group(id);
         let config = &self.config;
         let timers = &mut self.timers;
-        let context = &mut Context { config, timers, now, wall_time, effects };
+        let context = &mut Context {
+            config,
+            timers,
+            now,
+            wall_time,
+            effects,
+        };
 
         if let Some(group) = self.groups.get_mut(id) {
             if group.managed.is_none() && may_create && group_type != GroupType::Share {
                 group.upgrade_to_managed(context, view, group_type)?;
             }
-            let managed = group.managed.as_mut().filter(|managed| managed.group_type == group_type);
-            let outcome = change(managed.ok_or_else(|| wrong_group_type(id, group_type))?, context);
+            let managed = group
+                .managed
+                .as_mut()
+                .filter(|managed| managed.group_type == group_type);
+            let outcome = change(
+                managed.ok_or_else(|| wrong_group_type(id, group_type))?,
+                context,
+            );
             group.downgrade_if_all_classic(context, &*self.cluster);
             return outcome;
         }

@@ -35,7 +35,10 @@ impl GroupShard {
             GroupRequest::CommitOffsets(_) => GroupError::UnknownMemberId,
             _ => return None,
         };
-        self.groups.get(request.group_id()?)?.active_rocketmq_members().map(|_| error)
+        self.groups
+            .get(request.group_id()?)?
+            .active_rocketmq_members()
+            .map(|_| error)
     }
 
     /// Handles a request about the RocketMQ consumers of a group. A member that registers resets what Kafka consumers have left of the group, except for the offsets.
@@ -61,7 +64,9 @@ impl GroupShard {
         }
 
         self.prepare_group_for(id, &request, now, wall_time)?;
-        let Some(group) = self.groups.get_mut(id) else { return Ok(MemberListResponse::default()) };
+        let Some(group) = self.groups.get_mut(id) else {
+            return Ok(MemberListResponse::default());
+        };
         if matches!(&request, MemberListRequest::Register(registration) if !registration.is_observer)
             && group.protocol_type.is_some()
         {
@@ -102,7 +107,9 @@ impl GroupShard {
                     .as_ref()
                     .is_some_and(|managed| managed.group_type == GroupType::Share);
                 let is_compatible = is_observer || (!is_share && !group.has_kafka_members());
-                is_compatible.then_some(()).ok_or(GroupError::InconsistentGroupProtocol)
+                is_compatible
+                    .then_some(())
+                    .ok_or(GroupError::InconsistentGroupProtocol)
             }
             None if is_observer => Err(GroupError::GroupIdNotFound),
             None if !self.has_capacity_for_group(id) => Err(GroupError::GroupMaxSizeReached),
@@ -121,8 +128,10 @@ impl GroupShard {
         key: TimerKey,
         effects: &mut Effects,
     ) {
-        if let Some(member_list) =
-            self.groups.get_mut(id).and_then(|group| group.rocketmq_members.as_mut())
+        if let Some(member_list) = self
+            .groups
+            .get_mut(id)
+            .and_then(|group| group.rocketmq_members.as_mut())
             && self.timers.confirm_due(&mut member_list.timer, now, key)
         {
             member_list.remove_expired(id, now, &mut effects.records);
@@ -132,16 +141,23 @@ impl GroupShard {
 
     /// Drops the group's list of RocketMQ consumers if it is empty. Otherwise makes sure that its expiry timer is running.
     fn drop_or_arm_member_list(&mut self, id: &str, now: Duration) {
-        let Some(group) = self.groups.get_mut(id) else { return };
+        let Some(group) = self.groups.get_mut(id) else {
+            return;
+        };
         if let Some(mut unused) = group.rocketmq_members.take_if(|list| list.is_unused()) {
             self.timers.cancel(&mut unused.timer);
         }
-        if let Some(member_list) =
-            group.rocketmq_members.as_mut().filter(|list| !list.timer.is_armed())
+        if let Some(member_list) = group
+            .rocketmq_members
+            .as_mut()
+            .filter(|list| !list.timer.is_armed())
         {
-            self.timers.arm(&mut member_list.timer, now + SWEEP_PERIOD, || TimerKey::MemberList {
-                group: group.id.clone(),
-            });
+            self.timers
+                .arm(&mut member_list.timer, now + SWEEP_PERIOD, || {
+                    TimerKey::MemberList {
+                        group: group.id.clone(),
+                    }
+                });
         }
     }
 }
@@ -157,8 +173,10 @@ fn apply_member_list_request(
     let records = &mut effects.records;
     let count_before = member_list.regular_members().count();
     let mut response = MemberListResponse::default();
-    let is_about_members =
-        matches!(request, MemberListRequest::Register(_) | MemberListRequest::Leave(..));
+    let is_about_members = matches!(
+        request,
+        MemberListRequest::Register(_) | MemberListRequest::Leave(..)
+    );
     match request {
         MemberListRequest::Register(registration) => {
             member_list.register(group, now, registration, records)?;
@@ -194,7 +212,11 @@ fn apply_member_list_request(
 
 /// Builds a request that commits offsets for `group` from outside, without a member id or a generation.
 fn commit_request(group: &str, commits: Vec<Commit>) -> CommitOffsets {
-    let topic = |Commit { queue: (topic, partition), topic_id, offset }| CommitTopic {
+    let topic = |Commit {
+                     queue: (topic, partition),
+                     topic_id,
+                     offset,
+                 }| CommitTopic {
         topic: topic.to_string(),
         topic_id: Some(topic_id),
         partitions: vec![CommitPartition {
@@ -218,17 +240,22 @@ fn commit_request(group: &str, commits: Vec<Commit>) -> CommitOffsets {
 
 /// Describes a group of RocketMQ consumers as if they were Kafka consumers.
 pub(super) fn describe(group_id: String, member_list: &RocketMqMembers) -> GroupDescription {
-    let members = member_list.members_and_observers().map(|(member, queues)| DescribedMember {
-        member_id: member.id.clone(),
-        instance_id: None,
-        client_id: member.id.clone(),
-        client_host: member.host.clone(),
-        metadata: encode_subscription(
-            &queues.iter().map(|(topic, _)| topic.clone()).collect::<Vec<_>>(),
-        )
-        .into(),
-        assignment: encode_assignment(queues).into(),
-    });
+    let members = member_list
+        .members_and_observers()
+        .map(|(member, queues)| DescribedMember {
+            member_id: member.id.clone(),
+            instance_id: None,
+            client_id: member.id.clone(),
+            client_host: member.host.clone(),
+            metadata: encode_subscription(
+                &queues
+                    .iter()
+                    .map(|(topic, _)| topic.clone())
+                    .collect::<Vec<_>>(),
+            )
+            .into(),
+            assignment: encode_assignment(queues).into(),
+        });
     GroupDescription {
         group_id,
         error: None,
@@ -246,30 +273,40 @@ impl GroupShard {
         member_list: &'a RocketMqMembers,
     ) -> impl Iterator<Item = MemberDescription> + 'a {
         let topics = self.cluster.topics();
-        member_list.members_and_observers().map(move |(member, queues)| {
-            let to_partitions = |(name, partitions): &(Arc<str>, Vec<i32>)| {
-                let source = UnitSource::Topic(topics.topic_info(name)?.id);
-                Some(
-                    partitions
-                        .iter()
-                        .map(|&partition| AssignmentUnit { source: source.clone(), partition })
-                        .collect::<Vec<_>>(),
-                )
-            };
+        member_list
+            .members_and_observers()
+            .map(move |(member, queues)| {
+                let to_partitions = |(name, partitions): &(Arc<str>, Vec<i32>)| {
+                    let source = UnitSource::Topic(topics.topic_info(name)?.id);
+                    Some(
+                        partitions
+                            .iter()
+                            .map(|&partition| AssignmentUnit {
+                                source: source.clone(),
+                                partition,
+                            })
+                            .collect::<Vec<_>>(),
+                    )
+                };
 
-            let client_id = member.id.clone();
-            let client_host = member.host.clone();
-            let mut profile = MemberProfile { client_id, client_host, ..MemberProfile::default() };
-            profile.subscription.names = queues.iter().map(|(topic, _)| topic.clone()).collect();
-            MemberDescription {
-                id: member.id.clone(),
-                epoch: 0,
-                profile,
-                assigned: queues.iter().filter_map(to_partitions).flatten().collect(),
-                target: [].into(),
-                task_offsets: [].into(),
-                task_end_offsets: [].into(),
-            }
-        })
+                let client_id = member.id.clone();
+                let client_host = member.host.clone();
+                let mut profile = MemberProfile {
+                    client_id,
+                    client_host,
+                    ..MemberProfile::default()
+                };
+                profile.subscription.names =
+                    queues.iter().map(|(topic, _)| topic.clone()).collect();
+                MemberDescription {
+                    id: member.id.clone(),
+                    epoch: 0,
+                    profile,
+                    assigned: queues.iter().filter_map(to_partitions).flatten().collect(),
+                    target: [].into(),
+                    task_offsets: [].into(),
+                    task_end_offsets: [].into(),
+                }
+            })
     }
 }

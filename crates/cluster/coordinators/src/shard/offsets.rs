@@ -81,12 +81,19 @@ impl GroupShard {
                 added_count += usize::from(is_new);
                 commits.push((topic.topic.as_str(), partition, offset));
                 effects.records.push(record);
-                partitions.push(PartitionResult { partition, error: None });
+                partitions.push(PartitionResult {
+                    partition,
+                    error: None,
+                });
             }
 
             let topic_id = topic.topic_id;
             let topic = topic.topic.clone();
-            results.push(TopicResult { topic, topic_id, partitions });
+            results.push(TopicResult {
+                topic,
+                topic_id,
+                partitions,
+            });
         }
 
         if bytes > self.config.records_bytes_max
@@ -122,7 +129,9 @@ impl GroupShard {
         offset: CommittedOffset,
         producer: Option<ProducerId>,
     ) {
-        let Some(group) = self.groups.get_mut(group_id) else { return };
+        let Some(group) = self.groups.get_mut(group_id) else {
+            return;
+        };
         match producer {
             Some(producer) => {
                 let group_partition = (Arc::clone(&group.id), topic.into(), partition);
@@ -151,7 +160,9 @@ impl GroupShard {
             && let Some(group) = self.groups.get_mut(group_id)
             && group.offsets.get(topic, partition) == Some(outdated)
         {
-            effects.records.push(offset_record(group_id, topic, partition, corrected));
+            effects
+                .records
+                .push(offset_record(group_id, topic, partition, corrected));
             group.offsets.set(topic, partition, corrected.clone());
         }
         effects
@@ -179,9 +190,18 @@ impl GroupShard {
     ) -> Result<(), GroupError> {
         let config = &self.config;
         let timers = &mut self.timers;
-        let context = &mut Context { config, timers, now, wall_time, effects };
+        let context = &mut Context {
+            config,
+            timers,
+            now,
+            wall_time,
+            effects,
+        };
         match self.groups.get_mut(request.group_id.as_str()) {
-            Some(Group { managed: Some(managed), .. }) => managed.validate_commit(request),
+            Some(Group {
+                managed: Some(managed),
+                ..
+            }) => managed.validate_commit(request),
             Some(group) => group.validate_commit(context, request),
             None if request.generation < 0 => Ok(()),
             None if request.knows_member_epochs => Err(GroupError::GroupIdNotFound),
@@ -192,7 +212,10 @@ impl GroupShard {
     /// Returns a group's committed offsets. With `require_stable`, flags those that an open transaction may change.
     pub(super) fn fetch(&self, request: FetchOffsets) -> Result<Vec<FetchedTopic>, GroupError> {
         if let Some((member_id, epoch)) = &request.member
-            && let Some(Group { managed: Some(managed), .. }) = self.groups.get(&*request.group_id)
+            && let Some(Group {
+                managed: Some(managed),
+                ..
+            }) = self.groups.get(&*request.group_id)
         {
             managed.validate_fetch(member_id, *epoch)?;
         }
@@ -207,7 +230,8 @@ impl GroupShard {
         for topic in &mut topics {
             for fetched in &mut topic.partitions {
                 fetched.is_unstable =
-                    self.pending_offsets.contains(&group_id, &topic.topic, fetched.partition);
+                    self.pending_offsets
+                        .contains(&group_id, &topic.topic, fetched.partition);
             }
         }
         Ok(topics)
@@ -250,7 +274,10 @@ impl GroupShard {
         }
 
         let group_id = request.group_id.as_str();
-        let group = self.groups.get_mut(group_id).ok_or(GroupError::GroupIdNotFound)?;
+        let group = self
+            .groups
+            .get_mut(group_id)
+            .ok_or(GroupError::GroupIdNotFound)?;
         if group.state != GroupState::Empty && !group.uses_consumer_protocol() {
             // Only the members know what such a group reads.
             return Err(GroupError::NonEmptyGroup);
@@ -258,15 +285,27 @@ impl GroupShard {
 
         let mut results = Vec::with_capacity(request.topics.len());
         for topic in request.topics {
-            let error =
-                group.is_subscribed(&topic.topic).then_some(GroupError::GroupSubscribedToTopic);
-            let to_delete = if error.is_none() { &topic.partitions[..] } else { &[] };
+            let error = group
+                .is_subscribed(&topic.topic)
+                .then_some(GroupError::GroupSubscribedToTopic);
+            let to_delete = if error.is_none() {
+                &topic.partitions[..]
+            } else {
+                &[]
+            };
             for &partition in to_delete {
                 let removed = group.offsets.remove(&topic.topic, partition);
                 self.offset_count -= usize::from(removed);
-                if removed || self.pending_offsets.contains(group_id, &topic.topic, partition) {
-                    self.pending_offsets.invalidate(group_id, &topic.topic, partition);
-                    effects.records.push(offset_tombstone(group_id, &topic.topic, partition));
+                if removed
+                    || self
+                        .pending_offsets
+                        .contains(group_id, &topic.topic, partition)
+                {
+                    self.pending_offsets
+                        .invalidate(group_id, &topic.topic, partition);
+                    effects
+                        .records
+                        .push(offset_tombstone(group_id, &topic.topic, partition));
                 }
             }
 
@@ -294,9 +333,12 @@ impl GroupShard {
         for (group_id, group) in &mut self.groups {
             let records = &mut effects.records;
             let (removed, _) =
-                group.offsets.remove_where(group_id, usize::MAX, records, is_deleted);
+                group
+                    .offsets
+                    .remove_where(group_id, usize::MAX, records, is_deleted);
             self.offset_count -= removed;
-            self.pending_offsets.remove_where(group_id, records, is_deleted);
+            self.pending_offsets
+                .remove_where(group_id, records, is_deleted);
         }
         effects
     }
@@ -309,7 +351,9 @@ impl GroupShard {
         group_id: &Arc<str>,
         effects: &mut Effects,
     ) {
-        let Some(group) = self.groups.get_mut(group_id) else { return };
+        let Some(group) = self.groups.get_mut(group_id) else {
+            return;
+        };
         let mut has_more = false;
         let has_transaction = self.pending_offsets.has_offsets(group_id);
         if !has_transaction && let Some(retention_start) = RetentionStart::for_group(group) {
@@ -337,17 +381,27 @@ impl GroupShard {
             && !has_transaction;
 
         // A share group has its positions elsewhere, and stays until it is deleted.
-        let is_share =
-            group.managed.as_ref().is_some_and(|managed| managed.group_type == GroupType::Share);
+        let is_share = group
+            .managed
+            .as_ref()
+            .is_some_and(|managed| managed.group_type == GroupType::Share);
         if group.is_empty() && is_unused && !is_share {
             return self.delete_empty_group(group_id, effects);
         }
 
-        let interval = self.config.offsets_check_interval.max(limits::OFFSETS_CHECK_INTERVAL_MIN);
-        let due = if has_more { now } else { now.saturating_add(interval) };
-        self.timers.arm(&mut group.offsets_timer, due, || TimerKey::Offsets {
-            group: Arc::clone(group_id),
-        });
+        let interval = self
+            .config
+            .offsets_check_interval
+            .max(limits::OFFSETS_CHECK_INTERVAL_MIN);
+        let due = if has_more {
+            now
+        } else {
+            now.saturating_add(interval)
+        };
+        self.timers
+            .arm(&mut group.offsets_timer, due, || TimerKey::Offsets {
+                group: Arc::clone(group_id),
+            });
     }
 }
 
@@ -416,13 +470,21 @@ fn to_committed_offset(
     let has_default_expiry = expire_timestamp.is_none();
     CommittedOffset {
         offset: partition.offset,
-        leader_epoch: if has_default_expiry { partition.leader_epoch } else { LeaderEpoch::NONE },
+        leader_epoch: if has_default_expiry {
+            partition.leader_epoch
+        } else {
+            LeaderEpoch::NONE
+        },
         // The caller fills this in.
         commit_leader_epoch: LeaderEpoch::NONE,
         metadata: partition.metadata.as_str().into(),
         commit_timestamp: wall_time,
         expire_timestamp,
-        topic_id: if has_default_expiry { topic_id.filter(|id| id != &[0; 16]) } else { None },
+        topic_id: if has_default_expiry {
+            topic_id.filter(|id| id != &[0; 16])
+        } else {
+            None
+        },
     }
 }
 

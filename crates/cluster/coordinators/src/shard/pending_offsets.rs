@@ -41,10 +41,21 @@ impl PendingOffsets {
         offset: CommittedOffset,
     ) {
         let (group, topic, partition) = group_partition.clone();
-        let entries = self.groups.entry(group).or_default().entry((topic, partition)).or_default();
+        let entries = self
+            .groups
+            .entry(group)
+            .or_default()
+            .entry((topic, partition))
+            .or_default();
         entries.retain(|entry| entry.producer != producer);
-        entries.push(Entry { producer, offset: Some(offset) });
-        self.producers.entry(producer).or_default().insert(group_partition);
+        entries.push(Entry {
+            producer,
+            offset: Some(offset),
+        });
+        self.producers
+            .entry(producer)
+            .or_default()
+            .insert(group_partition);
     }
 
     /// Whether a transaction that concerns the group is open.
@@ -54,7 +65,11 @@ impl PendingOffsets {
 
     /// Whether an open transaction may give the group an offset.
     pub(super) fn has_offsets(&self, group: &str) -> bool {
-        let commits = self.groups.get(group).into_iter().flat_map(BTreeMap::values);
+        let commits = self
+            .groups
+            .get(group)
+            .into_iter()
+            .flat_map(BTreeMap::values);
         commits.flatten().any(|entry| entry.offset.is_some())
     }
 
@@ -67,9 +82,14 @@ impl PendingOffsets {
 
     /// Makes all earlier commits for a partition void, because its offset was set or removed since.
     pub(super) fn invalidate(&mut self, group: &str, topic: &str, partition: i32) {
-        let Some(commits) = self.groups.get_mut(group) else { return };
+        let Some(commits) = self.groups.get_mut(group) else {
+            return;
+        };
         let entries = commits.get_mut(&(topic.into(), partition));
-        entries.into_iter().flatten().for_each(|entry| entry.offset = None);
+        entries
+            .into_iter()
+            .flatten()
+            .for_each(|entry| entry.offset = None);
     }
 
     /// Invalidates a group's pending transactional commits that `should_remove` selects, and adds a tombstone for each of their partitions.
@@ -79,11 +99,17 @@ impl PendingOffsets {
         records: &mut Vec<CoordinatorRecord>,
         should_remove: impl Fn(&str, &CommittedOffset) -> bool,
     ) {
-        let Some(commits) = self.groups.get_mut(group) else { return };
+        let Some(commits) = self.groups.get_mut(group) else {
+            return;
+        };
         for ((topic, partition), entries) in commits {
             let mut is_selected = false;
             for entry in entries {
-                if entry.offset.take_if(|offset| should_remove(topic, offset)).is_some() {
+                if entry
+                    .offset
+                    .take_if(|offset| should_remove(topic, offset))
+                    .is_some()
+                {
                     is_selected = true;
                 }
             }
@@ -102,14 +128,21 @@ impl PendingOffsets {
         let mut committed = Vec::new();
         for group_partition in self.producers.remove(&producer).unwrap_or_default() {
             let (group, topic, partition) = &group_partition;
-            let Some(commits) = self.groups.get_mut(group) else { continue };
+            let Some(commits) = self.groups.get_mut(group) else {
+                continue;
+            };
             let key = (Arc::clone(topic), *partition);
-            let Some(entries) = commits.get_mut(&key) else { continue };
+            let Some(entries) = commits.get_mut(&key) else {
+                continue;
+            };
             if let Some(position) = entries.iter().position(|entry| entry.producer == producer) {
                 let entry = entries.remove(position);
                 if is_committed && let Some(offset) = entry.offset {
                     // Earlier commits of transactions that end later do not count any more.
-                    entries.iter_mut().take(position).for_each(|earlier| earlier.offset = None);
+                    entries
+                        .iter_mut()
+                        .take(position)
+                        .for_each(|earlier| earlier.offset = None);
                     committed.push((group_partition.clone(), offset));
                 }
             }

@@ -81,14 +81,20 @@ impl GroupShard {
                         .groups
                         .entry(id.into())
                         .or_insert_with_key(|id| Group::new(Arc::clone(id), Timestamp::NONE));
-                    let outcome =
-                        group.rocketmq_members.get_or_insert_default().replay(entry, value);
-                    group.rocketmq_members.take_if(|member_list| member_list.is_unused());
+                    let outcome = group
+                        .rocketmq_members
+                        .get_or_insert_default()
+                        .replay(entry, value);
+                    group
+                        .rocketmq_members
+                        .take_if(|member_list| member_list.is_unused());
                     self.drop_if_unused(id);
                     return outcome.map(|()| true);
                 }
 
-                let Some(key) = RecordKey::decode(key)? else { return Ok(false) };
+                let Some(key) = RecordKey::decode(key)? else {
+                    return Ok(false);
+                };
                 let group = self
                     .groups
                     .entry(key.group.into())
@@ -101,14 +107,18 @@ impl GroupShard {
     }
 
     fn apply_group_tombstone(&mut self, id: &str) {
-        let Some(group) = self.groups.get_mut(id) else { return };
+        let Some(group) = self.groups.get_mut(id) else {
+            return;
+        };
         group.reset_classic_state(&mut self.timers, Timestamp::NONE);
         self.drop_if_unused(id);
     }
 
     /// Removes a group during a replay if tombstones have left it without any record or offset.
     fn drop_if_unused(&mut self, id: &str) {
-        let Some(group) = self.groups.get(id) else { return };
+        let Some(group) = self.groups.get(id) else {
+            return;
+        };
         let has_records = group.managed.is_some()
             || group.protocol_type.is_some()
             || group.rocketmq_members.is_some();
@@ -130,12 +140,19 @@ impl GroupShard {
         for (id, group) in &mut self.groups {
             let config = &self.config;
             let timers = &mut self.timers;
-            let context = &mut Context { config, timers, now, wall_time, effects: &mut effects };
+            let context = &mut Context {
+                config,
+                timers,
+                now,
+                wall_time,
+                effects: &mut effects,
+            };
             group.begin_sessions(context);
 
             // A conversion between the classic and the managed form was interrupted. The classic record decides.
             if let Some(managed) = group.managed.take_if(|_| group.protocol_type.is_some()) {
-                self.pending_tombstones.extend(managed.into_tombstones(context.timers));
+                self.pending_tombstones
+                    .extend(managed.into_tombstones(context.timers));
             }
             if let Some(managed) = &mut group.managed {
                 managed.activate(context, &self.cluster.group_config(id, managed.group_type));
@@ -143,16 +160,22 @@ impl GroupShard {
 
             if let Some(member_list) = &mut group.rocketmq_members {
                 member_list.finish_replay(now);
-                self.timers.arm(&mut member_list.timer, now + SWEEP_PERIOD, || {
-                    TimerKey::MemberList { group: Arc::clone(id) }
-                });
+                self.timers
+                    .arm(&mut member_list.timer, now + SWEEP_PERIOD, || {
+                        TimerKey::MemberList {
+                            group: Arc::clone(id),
+                        }
+                    });
             }
 
             // Spread over the interval, else one tick would check all groups.
             let delay = Duration::from_millis(hash::partition_for(id, spread_ms).into());
-            self.timers.arm(&mut group.offsets_timer, now.saturating_add(delay), || {
-                TimerKey::Offsets { group: Arc::clone(id) }
-            });
+            self.timers
+                .arm(&mut group.offsets_timer, now.saturating_add(delay), || {
+                    TimerKey::Offsets {
+                        group: Arc::clone(id),
+                    }
+                });
         }
 
         debug_assert!(effects.is_empty());

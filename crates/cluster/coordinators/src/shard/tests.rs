@@ -30,7 +30,11 @@ fn load(config: &GroupConfig, log: &[CoordinatorRecord], now: Duration) -> Group
     for record in log {
         shard.replay(&record.key, record.value.as_deref(), None);
     }
-    assert_eq!(shard.replay_counts().malformed, 0, "a record of ours cannot be read");
+    assert_eq!(
+        shard.replay_counts().malformed,
+        0,
+        "a record of ours cannot be read"
+    );
     shard.finish_loading(now);
     shard
 }

@@ -24,7 +24,10 @@ fn moving_a_deadline_back_keeps_one_entry_and_fires_once() {
     assert_eq!(timers.pop(at(9)), None);
 
     let popped = timers.pop(at(10)).unwrap();
-    assert!(!timers.confirm_due(&mut timer, at(10), popped), "it was moved back");
+    assert!(
+        !timers.confirm_due(&mut timer, at(10), popped),
+        "it was moved back"
+    );
     assert_eq!(timers.next(), Some(at(19)));
 
     let popped = timers.pop(at(25)).unwrap();

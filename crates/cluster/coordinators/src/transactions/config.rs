@@ -20,7 +20,11 @@ pub struct TransactionConfig {
 impl TransactionConfig {
     /// How long an idle transactional id is kept.
     pub(super) fn expiration_of(&self, id: &str) -> Duration {
-        if is_gateway_id(id) { limits::GATEWAY_ID_EXPIRATION } else { self.id_expiration }
+        if is_gateway_id(id) {
+            limits::GATEWAY_ID_EXPIRATION
+        } else {
+            self.id_expiration
+        }
     }
 }
 

@@ -18,8 +18,10 @@ impl TransactionShard {
             return Err(TransactionError::InvalidRequest);
         }
 
-        let entry =
-            self.entries.get(transactional_id).ok_or(TransactionError::TransactionalIdNotFound)?;
+        let entry = self
+            .entries
+            .get(transactional_id)
+            .ok_or(TransactionError::TransactionalIdNotFound)?;
         let state = &entry.state;
         let partitions = match &state.phase {
             TransactionPhase::Ongoing { partitions } => partitions.iter().cloned().collect(),
@@ -32,7 +34,11 @@ impl TransactionShard {
             state: state.phase.to_state(),
             producer: visible_producer(entry),
             timeout_ms: state.timeout_ms,
-            started: if state.phase.is_open() { state.started } else { Timestamp::NONE },
+            started: if state.phase.is_open() {
+                state.started
+            } else {
+                Timestamp::NONE
+            },
             partitions,
         })
     }
@@ -43,7 +49,10 @@ impl TransactionShard {
         let mut unknown_states = Vec::new();
         let matches_any_state = request.states.is_empty();
         for name in request.states {
-            match TransactionState::ALL.into_iter().find(|state| state.as_str() == name) {
+            match TransactionState::ALL
+                .into_iter()
+                .find(|state| state.as_str() == name)
+            {
                 Some(state) => states.push(state),
                 None => unknown_states.push(name),
             }
@@ -57,7 +66,10 @@ impl TransactionShard {
                 && (request.duration_ms < 0
                     || state.phase.is_open()
                         && wall_time.ms_since(state.started) > request.duration_ms)
-                && request.pattern.as_ref().is_none_or(|pattern| (pattern.0)(id))
+                && request
+                    .pattern
+                    .as_ref()
+                    .is_none_or(|pattern| (pattern.0)(id))
         };
 
         let transactions = self
@@ -70,7 +82,10 @@ impl TransactionShard {
                 state: entry.state.phase.to_state(),
             })
             .collect();
-        TransactionList { transactions, unknown_states }
+        TransactionList {
+            transactions,
+            unknown_states,
+        }
     }
 }
 

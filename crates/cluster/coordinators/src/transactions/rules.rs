@@ -85,7 +85,9 @@ impl TransactionMetadata {
             }
             // Without `client_producer`, the producer of the transaction is fenced for good.
             TransactionPhase::Ongoing { .. } => {
-                return Ok(Decision::Retry(self.force_abort(client_producer, wall_time)));
+                return Ok(Decision::Retry(
+                    self.force_abort(client_producer, wall_time),
+                ));
             }
             TransactionPhase::Empty | TransactionPhase::Ended { .. } => {}
         }
@@ -131,10 +133,17 @@ impl TransactionMetadata {
         }
 
         let state = self.with_phase(
-            TransactionPhase::Ongoing { partitions: transaction_partitions },
+            TransactionPhase::Ongoing {
+                partitions: transaction_partitions,
+            },
             wall_time,
         );
-        Ok(Some(Self { previous_producer: None, started, version, ..state }))
+        Ok(Some(Self {
+            previous_producer: None,
+            started,
+            version,
+            ..state
+        }))
     }
 
     /// The partitions that are not in the sender's open transaction.
@@ -148,7 +157,9 @@ impl TransactionMetadata {
             TransactionPhase::Ending { .. } => {
                 return Err(TransactionError::ConcurrentTransactions);
             }
-            TransactionPhase::Ongoing { partitions: transaction_partitions } => {
+            TransactionPhase::Ongoing {
+                partitions: transaction_partitions,
+            } => {
                 partitions.retain(|partition| !transaction_partitions.contains(partition));
             }
             TransactionPhase::Empty | TransactionPhase::Ended { .. } => {}
@@ -176,11 +187,15 @@ impl TransactionMetadata {
             TransactionPhase::Ongoing { .. } if bumps_epoch => {
                 let producer = self.bumped_or_new_producer(unused_id)?;
                 let state = self.prepare_end(outcome, sender.with_next_epoch(), version, wall_time);
-                Ok(Decision::Change(Self { producer, previous_producer: Some(sender), ..state }))
+                Ok(Decision::Change(Self {
+                    producer,
+                    previous_producer: Some(sender),
+                    ..state
+                }))
             }
-            TransactionPhase::Ongoing { .. } => {
-                Ok(Decision::Change(self.prepare_end(outcome, sender, version, wall_time)))
-            }
+            TransactionPhase::Ongoing { .. } => Ok(Decision::Change(
+                self.prepare_end(outcome, sender, version, wall_time),
+            )),
             // The client has begun its next transaction, and no partition of it was added yet.
             TransactionPhase::Ending { .. } if bumps_epoch => {
                 Err(TransactionError::ConcurrentTransactions.into())
@@ -230,7 +245,9 @@ impl TransactionMetadata {
                 let state = self.with_phase(self.phase.clone(), wall_time);
                 Ok(Decision::Change(Self { producer, ..state }))
             }
-            TransactionPhase::Ending { committed: true, .. }
+            TransactionPhase::Ending {
+                committed: true, ..
+            }
             | TransactionPhase::Ended { committed: true } => {
                 Err(TransactionError::InvalidTxnState.into())
             }
@@ -248,14 +265,21 @@ impl TransactionMetadata {
         // Markers of transaction version 2 need a higher epoch. If the epoch is already the largest, use version 1, in which partitions accept an equal one.
         let version = if marker == self.producer { 1 } else { 2 };
         let state = self.prepare_end(Outcome::Abort, marker, version, wall_time);
-        Self { producer: marker, previous_producer: owner, ..state }
+        Self {
+            producer: marker,
+            previous_producer: owner,
+            ..state
+        }
     }
 
     /// Fences every producer of this transactional id, after an unclean election has lost its latest states. Returns the new state.
     ///
     /// The lost epochs are unknown, so this takes the largest epoch. The next client then gets a new producer id. An open transaction may lack some of its partitions, so it is aborted.
     pub(super) fn fence_all(&self, wall_time: Timestamp) -> Self {
-        let producer = Producer { epoch: ProducerEpoch(i16::MAX), ..self.producer };
+        let producer = Producer {
+            epoch: ProducerEpoch(i16::MAX),
+            ..self.producer
+        };
         let state = match self.phase {
             // Abort, with markers of transaction version 1.
             TransactionPhase::Ongoing { .. } => {
@@ -265,14 +289,22 @@ impl TransactionMetadata {
             TransactionPhase::Ending { .. } => self.clone(),
             _ => self.with_phase(self.phase.clone(), wall_time),
         };
-        Self { producer, previous_producer: None, ..state }
+        Self {
+            producer,
+            previous_producer: None,
+            ..state
+        }
     }
 
     /// Returns a copy of this state with the transaction's first offset in each of its partitions. That offset tells it from later transactions of the same producer epoch. Only a transaction that is being committed stores them.
     pub(super) fn with_starts(&self, mut known_starts: TransactionStarts) -> Self {
         let mut state = self.clone();
-        if let TransactionPhase::Ending { committed: true, partitions, starts, .. } =
-            &mut state.phase
+        if let TransactionPhase::Ending {
+            committed: true,
+            partitions,
+            starts,
+            ..
+        } = &mut state.phase
         {
             known_starts.retain(|partition, _| partitions.contains(partition));
             *starts = known_starts;
@@ -282,7 +314,13 @@ impl TransactionMetadata {
 
     /// Returns the state once every partition has its marker.
     pub(super) fn complete(&self, wall_time: Timestamp) -> Self {
-        let committed = matches!(self.phase, TransactionPhase::Ending { committed: true, .. });
+        let committed = matches!(
+            self.phase,
+            TransactionPhase::Ending {
+                committed: true,
+                ..
+            }
+        );
         self.with_phase(TransactionPhase::Ended { committed }, wall_time)
     }
 
@@ -303,7 +341,12 @@ impl TransactionMetadata {
         let committed = outcome == Outcome::Commit;
         let starts = TransactionStarts::new();
         let state = self.with_phase(
-            TransactionPhase::Ending { committed, marker, partitions, starts },
+            TransactionPhase::Ending {
+                committed,
+                marker,
+                partitions,
+                starts,
+            },
             wall_time,
         );
         Self { version, ..state }
@@ -339,18 +382,29 @@ impl TransactionMetadata {
         &self,
         unused_id: Option<ProducerId>,
     ) -> Result<Producer, Rejection> {
-        if self.producer.is_exhausted() { new_producer(unused_id) } else { Ok(self.producer) }
+        if self.producer.is_exhausted() {
+            new_producer(unused_id)
+        } else {
+            Ok(self.producer)
+        }
     }
 
     /// The producer id with its next epoch, or `unused_id` if the epochs are exhausted.
     fn bumped_or_new_producer(&self, unused_id: Option<ProducerId>) -> Result<Producer, Rejection> {
         let bumped = self.producer.with_next_epoch();
-        if bumped.is_exhausted() { new_producer(unused_id) } else { Ok(bumped) }
+        if bumped.is_exhausted() {
+            new_producer(unused_id)
+        } else {
+            Ok(bumped)
+        }
     }
 }
 
 /// The producer id `unused_id` with epoch 0. Asks the driver for an id if there is none.
 fn new_producer(unused_id: Option<ProducerId>) -> Result<Producer, Rejection> {
     let id = unused_id.ok_or(Rejection::NeedsProducerId)?;
-    Ok(Producer { id, epoch: ProducerEpoch(0) })
+    Ok(Producer {
+        id,
+        epoch: ProducerEpoch(0),
+    })
 }

@@ -74,7 +74,9 @@ pub fn encode(state: &TransactionMetadata) -> Vec<u8> {
             (state.producer, &no_partitions)
         }
         TransactionPhase::Ongoing { partitions } => (state.producer, partitions),
-        TransactionPhase::Ending { marker, partitions, .. } => (*marker, partitions),
+        TransactionPhase::Ending {
+            marker, partitions, ..
+        } => (*marker, partitions),
     };
     let mut out = Vec::with_capacity(96 + 8 * partitions.len());
     out.extend_from_slice(&1_i16.to_be_bytes());
@@ -98,17 +100,24 @@ pub fn encode(state: &TransactionMetadata) -> Vec<u8> {
         &[
             (
                 TAG_PREVIOUS_ID,
-                state.previous_producer.map(|previous| previous.id.0.to_be_bytes().to_vec()),
+                state
+                    .previous_producer
+                    .map(|previous| previous.id.0.to_be_bytes().to_vec()),
             ),
             (TAG_NEXT_ID, next_id.map(|id| id.to_be_bytes().to_vec())),
             (
                 TAG_CLIENT_VERSION,
                 version.map(|client_version| i16::from(client_version).to_be_bytes().to_vec()),
             ),
-            (TAG_NEXT_EPOCH, next_epoch.map(|epoch| epoch.0.to_be_bytes().to_vec())),
+            (
+                TAG_NEXT_EPOCH,
+                next_epoch.map(|epoch| epoch.0.to_be_bytes().to_vec()),
+            ),
             (
                 TAG_PREVIOUS_EPOCH,
-                state.previous_producer.map(|previous| previous.epoch.0.to_be_bytes().to_vec()),
+                state
+                    .previous_producer
+                    .map(|previous| previous.epoch.0.to_be_bytes().to_vec()),
             ),
             (TAG_START_OFFSETS, encode_starts(&state.phase)),
             (
@@ -123,7 +132,12 @@ pub fn encode(state: &TransactionMetadata) -> Vec<u8> {
 
 /// Encodes the tagged field that says where a transaction that is being ended starts in each partition: an offset and a leader epoch, each -1 if unknown. `None` if no start is known.
 fn encode_starts(phase: &TransactionPhase) -> Option<Vec<u8>> {
-    let TransactionPhase::Ending { partitions, starts, .. } = phase else { return None };
+    let TransactionPhase::Ending {
+        partitions, starts, ..
+    } = phase
+    else {
+        return None;
+    };
     if starts.is_empty() {
         return None;
     }
@@ -132,7 +146,10 @@ fn encode_starts(phase: &TransactionPhase) -> Option<Vec<u8>> {
     for start in partitions.iter().map(|partition| starts.get(partition)) {
         out.extend_from_slice(&start.map_or(-1, |start| start.offset.0).to_be_bytes());
         out.extend_from_slice(
-            &start.and_then(|start| start.epoch).map_or(-1, |epoch| epoch.0).to_be_bytes(),
+            &start
+                .and_then(|start| start.epoch)
+                .map_or(-1, |epoch| epoch.0)
+                .to_be_bytes(),
         );
     }
     Some(out).filter(|bytes| !bytes.is_empty())
@@ -140,8 +157,12 @@ fn encode_starts(phase: &TransactionPhase) -> Option<Vec<u8>> {
 
 /// The number of a state in records.
 fn status_code(state: TransactionState) -> u8 {
-    let index = TransactionState::ALL.iter().position(|candidate| *candidate == state);
-    index.and_then(|index| u8::try_from(index).ok()).unwrap_or_default()
+    let index = TransactionState::ALL
+        .iter()
+        .position(|candidate| *candidate == state);
+    index
+        .and_then(|index| u8::try_from(index).ok())
+        .unwrap_or_default()
 }
 
 /// Encodes a transaction's partitions, grouped by topic, in Kafka's compact encoding.
@@ -168,12 +189,17 @@ fn put_partitions(out: &mut Vec<u8>, partitions: &BTreeSet<TopicPartition>) {
 
 /// Appends the length of a compact array.
 fn put_count(out: &mut Vec<u8>, count: usize) {
-    put_varint(out, u32::try_from(count).unwrap_or(u32::MAX).saturating_add(1));
+    put_varint(
+        out,
+        u32::try_from(count).unwrap_or(u32::MAX).saturating_add(1),
+    );
 }
 
 /// Encodes the tagged fields of a flexible structure, leaving out those that are `None`.
 fn put_tagged(out: &mut Vec<u8>, fields: &[(u32, Option<Vec<u8>>)]) {
-    let present = fields.iter().filter_map(|(tag, bytes)| Some((*tag, bytes.as_ref()?)));
+    let present = fields
+        .iter()
+        .filter_map(|(tag, bytes)| Some((*tag, bytes.as_ref()?)));
     put_varint(out, u32::try_from(present.clone().count()).unwrap_or(0));
     for (tag, bytes) in present {
         put_varint(out, tag);
@@ -210,7 +236,9 @@ pub fn decode(bytes: &[u8]) -> Result<TransactionMetadata, MalformedRecord> {
     let epoch = reader.i16()?;
     let timeout_ms = reader.i32()?;
     let status = usize::try_from(reader.i8()?).map_err(|_| MalformedRecord::OutOfRange)?;
-    let status = *TransactionState::ALL.get(status).ok_or(MalformedRecord::OutOfRange)?;
+    let status = *TransactionState::ALL
+        .get(status)
+        .ok_or(MalformedRecord::OutOfRange)?;
     let partitions = read_partitions(&mut reader, flexible)?;
     let updated = Timestamp(reader.i64()?);
     let started = Timestamp(reader.i64()?);
@@ -243,7 +271,10 @@ fn decode_producer(id: i64, epoch: i16) -> Result<Producer, MalformedRecord> {
     if id < 0 || epoch < 0 {
         return Err(MalformedRecord::OutOfRange);
     }
-    Ok(Producer { id: ProducerId(id), epoch: ProducerEpoch(epoch) })
+    Ok(Producer {
+        id: ProducerId(id),
+        epoch: ProducerEpoch(epoch),
+    })
 }
 
 /// Builds the phase of a transaction from its decoded record. `marker` is the record's producer, under which any markers are written. `starts` has the transaction's first offset in each partition, in order.
@@ -253,8 +284,10 @@ fn decode_phase(
     partitions: BTreeSet<TopicPartition>,
     starts: &[Option<TransactionStart>],
 ) -> TransactionPhase {
-    let committed =
-        matches!(status, TransactionState::PrepareCommit | TransactionState::CompleteCommit);
+    let committed = matches!(
+        status,
+        TransactionState::PrepareCommit | TransactionState::CompleteCommit
+    );
     match status {
         TransactionState::Empty => TransactionPhase::Empty,
         TransactionState::Ongoing => TransactionPhase::Ongoing { partitions },
@@ -269,7 +302,12 @@ fn decode_phase(
             let starts: TransactionStarts = pairs
                 .filter_map(|(partition, start)| Some((partition.clone(), (*start)?)))
                 .collect();
-            TransactionPhase::Ending { committed, marker, partitions, starts }
+            TransactionPhase::Ending {
+                committed,
+                marker,
+                partitions,
+                starts,
+            }
         }
         TransactionState::CompleteCommit | TransactionState::CompleteAbort => {
             TransactionPhase::Ended { committed }
@@ -295,8 +333,10 @@ fn previous_producer(
     let id = ProducerId(tagged.previous_id?);
     let epoch = match tagged.previous_epoch {
         Some(epoch) => ProducerEpoch(epoch),
-        None if matches!(phase, TransactionPhase::Empty | TransactionPhase::Ongoing { .. })
-            || tagged.version < 2 =>
+        None if matches!(
+            phase,
+            TransactionPhase::Empty | TransactionPhase::Ongoing { .. }
+        ) || tagged.version < 2 =>
         {
             return None;
         }
@@ -314,7 +354,11 @@ fn read_partitions(
 ) -> Result<BTreeSet<TopicPartition>, MalformedRecord> {
     let mut partitions = BTreeSet::new();
     for _ in 0..read_count(reader, flexible)? {
-        let topic = if flexible { reader.compact_string()? } else { reader.string()? };
+        let topic = if flexible {
+            reader.compact_string()?
+        } else {
+            reader.string()?
+        };
         let topic: Arc<str> = topic.into();
         for _ in 0..read_count(reader, flexible)? {
             partitions.insert((Arc::clone(&topic), reader.i32()?));
@@ -354,7 +398,9 @@ fn read_tagged(tagged: &mut DecodedTags, tag: u32, bytes: &[u8]) -> Result<(), M
                 let offset = Offset(reader.i64()?);
                 let epoch = reader.i32()?;
                 let epoch = (epoch >= 0).then_some(LeaderEpoch(epoch));
-                tagged.starts.push((offset.0 >= 0).then_some(TransactionStart { offset, epoch }));
+                tagged
+                    .starts
+                    .push((offset.0 >= 0).then_some(TransactionStart { offset, epoch }));
             }
         }
         _ => {}

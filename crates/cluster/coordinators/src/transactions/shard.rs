@@ -81,7 +81,12 @@ impl TransactionEntry {
         id: &Arc<str>,
         last_sequence: &mut u64,
     ) -> Option<MarkerWrite> {
-        let TransactionPhase::Ending { committed, marker, partitions, starts } = &self.state.phase
+        let TransactionPhase::Ending {
+            committed,
+            marker,
+            partitions,
+            starts,
+        } = &self.state.phase
         else {
             return None;
         };
@@ -147,7 +152,11 @@ impl TransactionShard {
             return effects;
         }
 
-        let context = &mut Context { now, wall_time, effects: &mut effects };
+        let context = &mut Context {
+            now,
+            wall_time,
+            effects: &mut effects,
+        };
         self.resume_after_load(context);
         // Even an error may depend on a record that is not committed yet.
         context.effects.awaits_earlier_appends = true;
@@ -193,7 +202,12 @@ impl TransactionShard {
             return Err(TransactionError::InvalidTransactionTimeout.into());
         }
 
-        let InitRequest { timeout_ms, current_producer, unused_producer_id, .. } = *request;
+        let InitRequest {
+            timeout_ms,
+            current_producer,
+            unused_producer_id,
+            ..
+        } = *request;
         match self.entries.get_key_value(id) {
             Some((id, entry)) => {
                 let id = Arc::clone(id);
@@ -228,25 +242,41 @@ impl TransactionShard {
         request: AddPartitionsRequest,
     ) -> Result<Vec<TopicPartition>, TransactionError> {
         let (id, entry) = self.find_entry(&request.transactional_id)?;
-        let AddPartitionsRequest { producer, partitions, version, unclean_elections, .. } = request;
+        let AddPartitionsRequest {
+            producer,
+            partitions,
+            version,
+            unclean_elections,
+            ..
+        } = request;
         if request.verify_only {
             return entry.state.missing_partitions(producer, partitions);
         }
 
         let Some(mut state) =
-            entry.state.add_partitions(producer, partitions, version, context.wall_time)?
+            entry
+                .state
+                .add_partitions(producer, partitions, version, context.wall_time)?
         else {
             return Ok(Vec::new());
         };
 
         // Remember the new partitions' last unclean elections, so that the commit can tell whether one has happened since.
         let is_new = |partition: &TopicPartition| !matches!(&entry.state.phase, TransactionPhase::Ongoing { partitions } if partitions.contains(partition));
-        let added: BTreeMap<_, _> =
-            unclean_elections.into_iter().filter(|(partition, _)| is_new(partition)).collect();
+        let added: BTreeMap<_, _> = unclean_elections
+            .into_iter()
+            .filter(|(partition, _)| is_new(partition))
+            .collect();
         state.election_checksum = entry.state.election_checksum
-            + added.values().map(|checksum| i64::from(*checksum)).sum::<i64>();
+            + added
+                .values()
+                .map(|checksum| i64::from(*checksum))
+                .sum::<i64>();
         let record = state_record(&id, &state);
-        let bytes_max = self.config.records_bytes_max.saturating_sub(limits::END_BYTES);
+        let bytes_max = self
+            .config
+            .records_bytes_max
+            .saturating_sub(limits::END_BYTES);
         if records_size(std::slice::from_ref(&record)) > bytes_max {
             return Err(TransactionError::UnknownServerError);
         }
@@ -280,9 +310,18 @@ impl TransactionShard {
             return Err(TransactionError::ConcurrentTransactions.into());
         }
 
-        let outcome = if commit { Outcome::Commit } else { Outcome::Abort };
-        let mut decision =
-            entry.state.end(producer, outcome, version, unused_producer_id, context.wall_time)?;
+        let outcome = if commit {
+            Outcome::Commit
+        } else {
+            Outcome::Abort
+        };
+        let mut decision = entry.state.end(
+            producer,
+            outcome,
+            version,
+            unused_producer_id,
+            context.wall_time,
+        )?;
         if let Decision::Change(state) = &mut decision
             && !starts.is_empty()
         {
@@ -297,7 +336,9 @@ impl TransactionShard {
 
     /// Records the partitions that have their marker, and completes the transaction once all have. Ignores reports about earlier marker writes.
     fn on_markers_written(&mut self, context: &mut Context<'_>, report: &MarkersWritten) {
-        let Some(entry) = self.entries.get_mut(&report.transactional_id) else { return };
+        let Some(entry) = self.entries.get_mut(&report.transactional_id) else {
+            return;
+        };
         if entry.write_sequence != report.write_sequence
             || !matches!(entry.state.phase, TransactionPhase::Ending { .. })
         {
@@ -339,7 +380,9 @@ impl TransactionShard {
             }
         }
         let entry = self.entries.get(id);
-        entry.map(|entry| entry.state.producer).ok_or(TransactionError::UnknownServerError.into())
+        entry
+            .map(|entry| entry.state.producer)
+            .ok_or(TransactionError::UnknownServerError.into())
     }
 
     /// Records a new state and enters it.
@@ -361,8 +404,10 @@ impl TransactionShard {
         state: TransactionMetadata,
     ) {
         let phase = state.phase.to_state();
-        let is_new_phase =
-            self.entries.get(id).is_none_or(|entry| entry.state.phase.to_state() != phase);
+        let is_new_phase = self
+            .entries
+            .get(id)
+            .is_none_or(|entry| entry.state.phase.to_state() != phase);
         let entry = match self.entries.entry(Arc::clone(id)) {
             btree_map::Entry::Occupied(entry) => {
                 let entry = entry.into_mut();
@@ -406,36 +451,57 @@ impl TransactionShard {
     /// the records fill a batch; the rest is due at once.
     pub fn tick(&mut self, now: Duration, wall_time: Timestamp) -> TransactionEffects {
         let mut effects = TransactionEffects::default();
-        let context = &mut Context { now, wall_time, effects: &mut effects };
+        let context = &mut Context {
+            now,
+            wall_time,
+            effects: &mut effects,
+        };
         self.resume_after_load(context);
         let mut bytes = 0;
         while bytes < self.config.records_bytes_max {
-            let Some(id) = self.timers.pop(now) else { break };
+            let Some(id) = self.timers.pop(now) else {
+                break;
+            };
             let records_before = context.effects.records.len();
             self.on_timeout(context, &id);
-            bytes +=
-                records_size(context.effects.records.get(records_before..).unwrap_or_default());
+            bytes += records_size(
+                context
+                    .effects
+                    .records
+                    .get(records_before..)
+                    .unwrap_or_default(),
+            );
         }
         effects
     }
 
     /// Handles a transactional id's timer, unless it was postponed: aborts a transaction that has timed out, or deletes an idle transactional id.
     fn on_timeout(&mut self, context: &mut Context<'_>, id: &Arc<str>) {
-        let Some(entry) = self.entries.get_mut(id) else { return };
-        if !self.timers.confirm_due(&mut entry.timer, context.now, Arc::clone(id)) {
+        let Some(entry) = self.entries.get_mut(id) else {
+            return;
+        };
+        if !self
+            .timers
+            .confirm_due(&mut entry.timer, context.now, Arc::clone(id))
+        {
             return;
         }
         match entry.state.phase {
             TransactionPhase::Ongoing { .. } => {
                 // Its producer may go on: nobody has taken over.
-                let state = entry.state.force_abort(Some(entry.state.producer), context.wall_time);
+                let state = entry
+                    .state
+                    .force_abort(Some(entry.state.producer), context.wall_time);
                 self.store_state(context, id, state);
             }
             TransactionPhase::Ending { .. } => {}
             TransactionPhase::Empty | TransactionPhase::Ended { .. } => {
                 self.entries.remove(id);
                 let key = schema::encode_key(id);
-                context.effects.records.push(CoordinatorRecord { key, value: None });
+                context
+                    .effects
+                    .records
+                    .push(CoordinatorRecord { key, value: None });
             }
         }
     }
@@ -458,7 +524,9 @@ impl TransactionShard {
         let count_in_scope = || {
             let in_scope = access::share::values_with_prefix(&self.entries, scope);
             // Reserved producer ids belong to the broker, not to a client.
-            in_scope.filter(|entry| !entry.state.producer.id.is_reserved()).count()
+            in_scope
+                .filter(|entry| !entry.state.producer.id.is_reserved())
+                .count()
         };
         is_gateway_id(id)
             || self.entries.contains_key(id)
@@ -477,7 +545,9 @@ impl TransactionShard {
     /// Whether an id has a transaction that lacks its outcome or a marker.
     #[must_use]
     pub fn is_open(&self, id: &str) -> bool {
-        self.entries.get(id).is_some_and(|entry| entry.state.phase.is_open())
+        self.entries
+            .get(id)
+            .is_some_and(|entry| entry.state.phase.is_open())
     }
 
     /// The number of transactional ids.
@@ -500,7 +570,10 @@ fn to_reply(
 }
 
 fn state_record(id: &str, state: &TransactionMetadata) -> CoordinatorRecord {
-    CoordinatorRecord { key: schema::encode_key(id), value: Some(schema::encode(state)) }
+    CoordinatorRecord {
+        key: schema::encode_key(id),
+        value: Some(schema::encode(state)),
+    }
 }
 
 /// The timeout of the transactions. A record may have a negative one.

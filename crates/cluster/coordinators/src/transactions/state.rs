@@ -47,7 +47,10 @@ impl Producer {
     /// The producer with the next epoch, which may be one that no client may get. The largest epoch stays.
     #[must_use]
     pub const fn with_next_epoch(self) -> Self {
-        Self { id: self.id, epoch: ProducerEpoch(self.epoch.0.saturating_add(1)) }
+        Self {
+            id: self.id,
+            epoch: ProducerEpoch(self.epoch.0.saturating_add(1)),
+        }
     }
 
     /// Whether no client may get this epoch.
@@ -163,8 +166,12 @@ impl TransactionPhase {
         match self {
             Self::Empty => TransactionState::Empty,
             Self::Ongoing { .. } => TransactionState::Ongoing,
-            Self::Ending { committed: true, .. } => TransactionState::PrepareCommit,
-            Self::Ending { committed: false, .. } => TransactionState::PrepareAbort,
+            Self::Ending {
+                committed: true, ..
+            } => TransactionState::PrepareCommit,
+            Self::Ending {
+                committed: false, ..
+            } => TransactionState::PrepareAbort,
             Self::Ended { committed: true } => TransactionState::CompleteCommit,
             Self::Ended { committed: false } => TransactionState::CompleteAbort,
         }

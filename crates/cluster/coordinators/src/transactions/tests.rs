@@ -22,13 +22,20 @@ fn load(config: &TransactionConfig, log: &[CoordinatorRecord], now: Duration) ->
     for record in log {
         shard.replay(&record.key, record.value.as_deref());
     }
-    assert_eq!(shard.replay_counts().malformed, 0, "a record of ours cannot be read");
+    assert_eq!(
+        shard.replay_counts().malformed,
+        0,
+        "a record of ours cannot be read"
+    );
     shard.finish_loading(now);
     shard
 }
 
 const fn producer(id: i64, epoch: i16) -> Producer {
-    Producer { id: ProducerId(id), epoch: ProducerEpoch(epoch) }
+    Producer {
+        id: ProducerId(id),
+        epoch: ProducerEpoch(epoch),
+    }
 }
 
 fn partition(number: i32) -> TopicPartition {
@@ -47,5 +54,8 @@ fn idle(id: &str, producer: Producer, updated: Timestamp) -> CoordinatorRecord {
         updated,
         version: 0,
     };
-    CoordinatorRecord { key: schema::encode_key(id), value: Some(schema::encode(&state)) }
+    CoordinatorRecord {
+        key: schema::encode_key(id),
+        value: Some(schema::encode(&state)),
+    }
 }

@@ -49,10 +49,18 @@ pub struct Tolerance {
 
 impl Tolerance {
     /// A round of balancing ends once the nodes are within this tolerance.
-    pub const TIGHT: Tolerance = Tolerance { percent: 10, bytes: 1 << 20, replicas: 1 };
+    pub const TIGHT: Tolerance = Tolerance {
+        percent: 10,
+        bytes: 1 << 20,
+        replicas: 1,
+    };
     /// A round of balancing begins by itself once the nodes exceed this tolerance. The distance to [`Self::TIGHT`] keeps logs
     /// that grow and shrink from causing moves.
-    pub const LOOSE: Tolerance = Tolerance { percent: 30, bytes: 4 << 30, replicas: 3 };
+    pub const LOOSE: Tolerance = Tolerance {
+        percent: 30,
+        bytes: 4 << 30,
+        replicas: 3,
+    };
 }
 
 /// What the balancer knows beside the image, and what it may do.

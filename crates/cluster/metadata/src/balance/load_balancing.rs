@@ -52,20 +52,26 @@ fn has_disk_space(
     source: usize,
     destination: usize,
 ) -> bool {
-    model.disk_for_new_replica(partition, destination).is_some_and(|disk| {
-        let is_no_fuller = |source_disk: &crate::balance::input::DiskUsage| {
-            disk.used_percent_with(model.partitions[partition].bytes)
-                <= source_disk.used_percent_with(0) + 1
-        };
-        model.has_headroom(partition, disk)
-            || model.current_disk(partition, source).is_some_and(is_no_fuller)
-    })
+    model
+        .disk_for_new_replica(partition, destination)
+        .is_some_and(|disk| {
+            let is_no_fuller = |source_disk: &crate::balance::input::DiskUsage| {
+                disk.used_percent_with(model.partitions[partition].bytes)
+                    <= source_disk.used_percent_with(0) + 1
+            };
+            model.has_headroom(partition, disk)
+                || model
+                    .current_disk(partition, source)
+                    .is_some_and(is_no_fuller)
+        })
 }
 
 /// Plans to move each replica that shares its rack with others of its partition to the least loaded broker in a rack with fewer of them. Brokers and partitions are indexes into the model.
 fn spread_over_racks(model: &mut ClusterModel<'_>, eligible_brokers: &[usize]) {
-    let racks: HashSet<&str> =
-        eligible_brokers.iter().map(|broker| model.brokers[*broker].rack).collect();
+    let racks: HashSet<&str> = eligible_brokers
+        .iter()
+        .map(|broker| model.brokers[*broker].rack)
+        .collect();
     if racks.len() <= 1 {
         return;
     }
@@ -77,7 +83,9 @@ fn spread_over_racks(model: &mut ClusterModel<'_>, eligible_brokers: &[usize]) {
             // Skip a replica that is alone in its rack, or that an earlier planned move has taken off `source`.
             if in_same_rack == 0
                 || model.is_plan_full()
-                || !model.planned_replicas(partition).contains(&model.brokers[source].id)
+                || !model
+                    .planned_replicas(partition)
+                    .contains(&model.brokers[source].id)
             {
                 continue;
             }
@@ -93,10 +101,18 @@ fn spread_over_racks(model: &mut ClusterModel<'_>, eligible_brokers: &[usize]) {
                     model.brokers[*destination].replica_count,
                 )
             };
-            if let Some(destination) =
-                eligible_brokers.iter().copied().filter(is_better).min_by_key(load)
+            if let Some(destination) = eligible_brokers
+                .iter()
+                .copied()
+                .filter(is_better)
+                .min_by_key(load)
             {
-                model.plan_move(partition, Some(source), Some(destination), MoveReason::Racks);
+                model.plan_move(
+                    partition,
+                    Some(source),
+                    Some(destination),
+                    MoveReason::Racks,
+                );
             }
         }
     }
@@ -113,9 +129,16 @@ fn equalize_load(
     gap_min: u64,
 ) {
     let load = |broker: &BrokerModel<'_>| {
-        if reason == MoveReason::Bytes { broker.weight } else { broker.replica_count }
+        if reason == MoveReason::Bytes {
+            broker.weight
+        } else {
+            broker.replica_count
+        }
     };
-    let mean = eligible_brokers.iter().map(|broker| load(&model.brokers[*broker])).sum::<u64>()
+    let mean = eligible_brokers
+        .iter()
+        .map(|broker| load(&model.brokers[*broker]))
+        .sum::<u64>()
         / eligible_brokers.len().max(1) as u64;
     let gap_max = gap_min.max(mean.saturating_mul(percent) / 100);
     let mut exhausted_pairs = HashSet::new();
@@ -123,7 +146,9 @@ fn equalize_load(
     while !model.is_plan_full() {
         eligible_brokers.sort_by_key(|broker| (load(&model.brokers[*broker]), *broker));
         let loads = Vec::from_iter(
-            eligible_brokers.iter().map(|broker| (*broker, load(&model.brokers[*broker]))),
+            eligible_brokers
+                .iter()
+                .map(|broker| (*broker, load(&model.brokers[*broker]))),
         );
         let mut pairs = loads.iter().flat_map(|&(destination, low_load)| {
             loads
@@ -151,7 +176,9 @@ fn equalize_load(
             }
             Some((partition?, pair))
         });
-        let Some((partition, (source, destination))) = next_move else { return };
+        let Some((partition, (source, destination))) = next_move else {
+            return;
+        };
         model.plan_move(partition, Some(source), Some(destination), reason);
     }
 }
@@ -167,7 +194,9 @@ fn choose_replica_to_move(
     sample_start: usize,
 ) -> Option<usize> {
     let source_broker = &model.brokers[source];
-    let gap = source_broker.weight.saturating_sub(model.brokers[destination].weight);
+    let gap = source_broker
+        .weight
+        .saturating_sub(model.brokers[destination].weight);
     // A replica of nearly the whole gap would only swap the loads of the two brokers, so allow two thirds at most.
     let (candidates, weight_max) = if reason == MoveReason::Bytes {
         (&source_broker.movable_large_partitions, gap / 3 * 2)
@@ -176,7 +205,9 @@ fn choose_replica_to_move(
     };
     let may_move = |partition: &usize| {
         model.weight(*partition) <= weight_max
-            && model.planned_replicas(*partition).contains(&source_broker.id)
+            && model
+                .planned_replicas(*partition)
+                .contains(&source_broker.id)
             && has_disk_space(model, *partition, source, destination)
             && model.replicas_in_rack(*partition, destination, Some(source))
                 <= model.replicas_in_rack(*partition, source, Some(source))
@@ -188,8 +219,11 @@ fn choose_replica_to_move(
     let choices = Vec::from_iter(sampled.filter(may_move).take(CANDIDATES_MAX));
     choices.into_iter().max_by_key(|&partition| {
         let weight = model.weight(partition);
-        let is_small_for_gap =
-            if reason == MoveReason::Bytes { weight <= gap / 2 } else { weight == 0 };
+        let is_small_for_gap = if reason == MoveReason::Bytes {
+            weight <= gap / 2
+        } else {
+            weight == 0
+        };
         (
             is_small_for_gap,
             model.topic_replica_surplus(partition, source, destination),

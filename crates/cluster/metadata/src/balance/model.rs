@@ -81,7 +81,9 @@ impl SizedPartition<'_> {
 fn target_replicas(topic: &TopicImage, partition_index: i32) -> &[NodeId] {
     match topic.reassignments.get(&partition_index) {
         Some(reassignment) => &reassignment.target,
-        None => topic.partition(partition_index).map_or(&[], |partition| &partition.replicas),
+        None => topic
+            .partition(partition_index)
+            .map_or(&[], |partition| &partition.replicas),
     }
 }
 
@@ -90,16 +92,30 @@ fn sized_partitions<'a>(image: &'a Image, input: &BalancerInput<'_>) -> Vec<Size
     let mut partitions = Vec::new();
     let mut range_by_topic = BTreeMap::new();
     for topic in image.topics_by_id() {
-        range_by_topic
-            .insert(topic.id, partitions.len()..partitions.len() + topic.partitions.len());
-        partitions.extend((0..).zip(&topic.partitions).map(|(partition_index, image)| {
-            SizedPartition { topic, partition_index, image, bytes: 0 }
-        }));
+        range_by_topic.insert(
+            topic.id,
+            partitions.len()..partitions.len() + topic.partitions.len(),
+        );
+        partitions.extend(
+            (0..)
+                .zip(&topic.partitions)
+                .map(|(partition_index, image)| SizedPartition {
+                    topic,
+                    partition_index,
+                    image,
+                    bytes: 0,
+                }),
+        );
     }
 
-    for (topic, sizes) in input.disk_reports.values().flat_map(|usage| &usage.replica_sizes) {
-        let Some(topic_partitions) =
-            range_by_topic.get(topic).and_then(|range| partitions.get_mut(range.clone()))
+    for (topic, sizes) in input
+        .disk_reports
+        .values()
+        .flat_map(|usage| &usage.replica_sizes)
+    {
+        let Some(topic_partitions) = range_by_topic
+            .get(topic)
+            .and_then(|range| partitions.get_mut(range.clone()))
         else {
             continue;
         };
@@ -123,7 +139,10 @@ impl<'a> ClusterModel<'a> {
         moves_max: usize,
     ) -> ClusterModel<'a> {
         let brokers = image.brokers().map(|broker| {
-            let disks = input.disk_reports.get(&broker.id).map(|usage| usage.disks.clone());
+            let disks = input
+                .disk_reports
+                .get(&broker.id)
+                .map(|usage| usage.disks.clone());
             BrokerModel {
                 id: broker.id,
                 rack: broker.rack.as_deref().unwrap_or_default(),
@@ -139,7 +158,10 @@ impl<'a> ClusterModel<'a> {
 
         let brokers: Vec<BrokerModel<'a>> = brokers.collect();
         let partitions = sized_partitions(image, input);
-        let mean_bytes = partitions.iter().map(|partition| partition.bytes).sum::<u64>()
+        let mean_bytes = partitions
+            .iter()
+            .map(|partition| partition.bytes)
+            .sum::<u64>()
             / partitions.len().max(1) as u64;
         // A serving broker that is down or has not reported its disks, but does not count as dead yet.
         let is_unavailable = |broker: &BrokerModel<'_>| {
@@ -148,7 +170,10 @@ impl<'a> ClusterModel<'a> {
                 && !input.dead_nodes.contains(&broker.id)
         };
         let mut model = ClusterModel {
-            plan: Plan { waits_for_node: brokers.iter().any(is_unavailable), ..Plan::default() },
+            plan: Plan {
+                waits_for_node: brokers.iter().any(is_unavailable),
+                ..Plan::default()
+            },
             move_by_partition: HashMap::new(),
             topic_replica_counts: HashMap::new(),
             small_replica_bytes: SMALL_REPLICA_BYTES.max(mean_bytes / SMALL_REPLICA_DIVISOR),
@@ -182,14 +207,20 @@ impl<'a> ClusterModel<'a> {
         }
 
         for node in target_replicas(topic, partition_index) {
-            let Some(broker) = self.broker_index(*node).map(|broker| &mut self.brokers[broker])
+            let Some(broker) = self
+                .broker_index(*node)
+                .map(|broker| &mut self.brokers[broker])
             else {
                 continue;
             };
             broker.replica_count += 1;
             broker.weight += weight;
-            broker.movable_partitions.extend(is_movable.then_some(partition));
-            broker.movable_large_partitions.extend((is_movable && weight > 0).then_some(partition));
+            broker
+                .movable_partitions
+                .extend(is_movable.then_some(partition));
+            broker
+                .movable_large_partitions
+                .extend((is_movable && weight > 0).then_some(partition));
         }
 
         if let Some(reassignment) = topic.reassignments.get(&partition_index) {
@@ -201,15 +232,16 @@ impl<'a> ClusterModel<'a> {
                     .filter(|node| !reassignment.origin.contains(node)),
             );
             // Bytes that were already copied count twice, which errs on the safe side.
-            adding_replicas.iter().filter(|node| !partition_image.isr.contains(node)).for_each(
-                |node| {
+            adding_replicas
+                .iter()
+                .filter(|node| !partition_image.isr.contains(node))
+                .for_each(|node| {
                     self.reserve_disk_space(
                         sized_partition,
                         *node,
                         self.image.directory_of(topic, partition_index, *node),
                     );
-                },
-            );
+                });
             self.plan.running.push(RunningMove {
                 topic: topic.id,
                 partition: partition_index,
@@ -226,16 +258,26 @@ impl<'a> ClusterModel<'a> {
         node: NodeId,
         directory: Option<uuid::Uuid>,
     ) {
-        let disks = self.broker_index(node).map(|broker| &mut self.brokers[broker].disks);
-        if let Some(disk) = disks.into_iter().flatten().find(|disk| Some(disk.id) == directory) {
+        let disks = self
+            .broker_index(node)
+            .map(|broker| &mut self.brokers[broker].disks);
+        if let Some(disk) = disks
+            .into_iter()
+            .flatten()
+            .find(|disk| Some(disk.id) == directory)
+        {
             // An empty replica counts a little, so that new ones spread over the disks.
-            disk.free = disk.free.saturating_sub(partition.bytes.max(SMALL_REPLICA_BYTES));
+            disk.free = disk
+                .free
+                .saturating_sub(partition.bytes.max(SMALL_REPLICA_BYTES));
         }
     }
 
     /// The index of the broker with this node id.
     pub fn broker_index(&self, node: NodeId) -> Option<usize> {
-        self.brokers.binary_search_by_key(&node, |broker| broker.id).ok()
+        self.brokers
+            .binary_search_by_key(&node, |broker| broker.id)
+            .ok()
     }
 
     /// Whether the plan has as many moves as it may have.
@@ -246,7 +288,11 @@ impl<'a> ClusterModel<'a> {
     /// The size of a partition in bytes, or 0 if it is too small to matter.
     pub fn weight(&self, partition: usize) -> u64 {
         let bytes = self.partitions[partition].bytes;
-        if bytes > self.small_replica_bytes { bytes } else { 0 }
+        if bytes > self.small_replica_bytes {
+            bytes
+        } else {
+            0
+        }
     }
 
     /// Whether a move of the partition could begin. The controller itself replaces replicas on removed nodes.
@@ -285,7 +331,9 @@ impl<'a> ClusterModel<'a> {
             .iter()
             .filter_map(|node| self.broker_index(*node))
             .filter(|other| Some(*other) != except);
-        others.filter(|other| self.brokers[*other].rack == self.brokers[broker].rack).count()
+        others
+            .filter(|other| self.brokers[*other].rack == self.brokers[broker].rack)
+            .count()
     }
 
     /// The disk of `broker` that would get a new replica of `partition`; both are indexes into the model. Prefers a disk with headroom, then the one with most free space.
@@ -301,10 +349,12 @@ impl<'a> ClusterModel<'a> {
             return None;
         }
 
-        let disks = broker
-            .disks
-            .iter()
-            .filter(|disk| !self.image.unwritable_directories(broker.id).contains(&disk.id));
+        let disks = broker.disks.iter().filter(|disk| {
+            !self
+                .image
+                .unwritable_directories(broker.id)
+                .contains(&disk.id)
+        });
         let usable_disks = disks.filter(|disk| {
             disk.used_percent_with(sized.bytes) < self.input.full_percent
                 // Even a nearly full disk takes a tiny replica if many copies of it would fit.
@@ -317,7 +367,9 @@ impl<'a> ClusterModel<'a> {
     pub fn current_disk(&self, partition: usize, broker: usize) -> Option<&DiskUsage> {
         let sized = &self.partitions[partition];
         let broker = &self.brokers[broker];
-        let id = self.image.directory_of(sized.topic, sized.partition_index, broker.id)?;
+        let id = self
+            .image
+            .directory_of(sized.topic, sized.partition_index, broker.id)?;
         broker.disks.iter().find(|disk| disk.id == id)
     }
 
@@ -341,16 +393,18 @@ impl<'a> ClusterModel<'a> {
     /// The number of replicas of `topic` on each broker, by the broker's index. Counts them on first use.
     fn replica_counts_of(&mut self, topic: &TopicImage) -> &mut Vec<i64> {
         let brokers = &self.brokers;
-        self.topic_replica_counts.entry(topic.id).or_insert_with(|| {
-            let mut counts = vec![0; brokers.len()];
-            let nodes = (0..)
-                .zip(&topic.partitions)
-                .flat_map(|(partition_index, _)| target_replicas(topic, partition_index));
-            nodes
-                .filter_map(|node| brokers.binary_search_by_key(node, |broker| broker.id).ok())
-                .for_each(|broker| counts[broker] += 1);
-            counts
-        })
+        self.topic_replica_counts
+            .entry(topic.id)
+            .or_insert_with(|| {
+                let mut counts = vec![0; brokers.len()];
+                let nodes = (0..)
+                    .zip(&topic.partitions)
+                    .flat_map(|(partition_index, _)| target_replicas(topic, partition_index));
+                nodes
+                    .filter_map(|node| brokers.binary_search_by_key(node, |broker| broker.id).ok())
+                    .for_each(|broker| counts[broker] += 1);
+                counts
+            })
     }
 
     /// Plans that `partition` loses its replica on the broker `source`, gains one on `destination`, or both, and updates the loads. All are indexes into the model.
@@ -370,11 +424,18 @@ impl<'a> ClusterModel<'a> {
         let directory = destination
             .and_then(|destination| self.disk_for_new_replica(partition, destination))
             .map(|disk| disk.id);
-        let replicas = self
-            .planned_replicas(partition)
-            .iter()
-            .filter_map(|node| if Some(*node) == removed_node { added_node } else { Some(*node) });
-        let appended = if removed_node.is_none() { added_node } else { None };
+        let replicas = self.planned_replicas(partition).iter().filter_map(|node| {
+            if Some(*node) == removed_node {
+                added_node
+            } else {
+                Some(*node)
+            }
+        });
+        let appended = if removed_node.is_none() {
+            added_node
+        } else {
+            None
+        };
         let target: NodeList = replicas.chain(appended).collect();
 
         if let Some(source) = source {
@@ -404,7 +465,12 @@ impl<'a> ClusterModel<'a> {
         origin: NodeList,
         reason: MoveReason,
     ) -> &mut Move {
-        let SizedPartition { topic, partition_index, bytes, .. } = self.partitions[partition];
+        let SizedPartition {
+            topic,
+            partition_index,
+            bytes,
+            ..
+        } = self.partitions[partition];
         let moves = &mut self.plan.moves;
         let index = *self.move_by_partition.entry(partition).or_insert_with(|| {
             moves.push(Move {

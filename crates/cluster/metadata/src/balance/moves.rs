@@ -46,7 +46,13 @@ impl Plan {
     /// The planned reassignments that may begin now, so that each broker copies only a few replicas at a time. Each running or chosen copy adds a cost to its destination, and a large replica costs more.
     #[must_use]
     pub fn next_moves(&self) -> Vec<Move> {
-        let cost = |bytes: u64| if bytes >= LARGE_REPLICA_BYTES { LARGE_REPLICA_COST } else { 1 };
+        let cost = |bytes: u64| {
+            if bytes >= LARGE_REPLICA_BYTES {
+                LARGE_REPLICA_COST
+            } else {
+                1
+            }
+        };
         let mut copy_costs = BTreeMap::<NodeId, usize>::new();
         for running_move in &self.running {
             running_move
@@ -58,7 +64,9 @@ impl Plan {
         let mut startable_moves = Vec::new();
         for planned_move in &self.moves {
             let fits = planned_move.adding_replicas().all(|node| {
-                copy_costs.get(&node).is_none_or(|copy_costs| *copy_costs < COPY_COST_MAX)
+                copy_costs
+                    .get(&node)
+                    .is_none_or(|copy_costs| *copy_costs < COPY_COST_MAX)
             });
             if fits {
                 for node in planned_move.adding_replicas() {

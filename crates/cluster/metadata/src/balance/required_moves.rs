@@ -12,9 +12,15 @@ use crate::placement_control::{MoveReason, PlacementMode, ServiceState};
 pub(super) fn cancel_stuck_moves(model: &mut ClusterModel<'_>) {
     let image = model.image;
     for model_index in 0..model.partitions.len() {
-        let SizedPartition { topic, partition_index, image: partition, .. } =
-            model.partitions[model_index];
-        let Some(reassignment) = topic.reassignments.get(&partition_index) else { continue };
+        let SizedPartition {
+            topic,
+            partition_index,
+            image: partition,
+            ..
+        } = model.partitions[model_index];
+        let Some(reassignment) = topic.reassignments.get(&partition_index) else {
+            continue;
+        };
         let is_leaving = |node: &NodeId| image.service_state(*node) == ServiceState::Leaving;
         let dead_nodes = model.input.dead_nodes;
         let is_gone = |node: &NodeId| image.broker(*node).is_none() || dead_nodes.contains(node);
@@ -36,14 +42,27 @@ pub(super) fn cancel_stuck_moves(model: &mut ClusterModel<'_>) {
         if may_cancel && (is_reverted || reassignment.target.iter().any(cannot_catch_up)) {
             model.get_or_add_move(model_index, reassignment.origin.clone(), MoveReason::Cancel);
         } else if may_cancel
-            && reassignment.target.iter().all(|node| is_gone(node) || partition.isr.contains(node))
-            && let Some(lost_replica) =
-                reassignment.target.iter().find(|node| !partition.isr.contains(node))
-            && let Some(substitute) =
-                partition.isr.iter().find(|node| !reassignment.target.contains(node))
+            && reassignment
+                .target
+                .iter()
+                .all(|node| is_gone(node) || partition.isr.contains(node))
+            && let Some(lost_replica) = reassignment
+                .target
+                .iter()
+                .find(|node| !partition.isr.contains(node))
+            && let Some(substitute) = partition
+                .isr
+                .iter()
+                .find(|node| !reassignment.target.contains(node))
         {
             // All live targets are in sync, but one target's broker is gone. An in-sync replica that was to be dropped stays in its place.
-            let swap = |node: &NodeId| if node == lost_replica { *substitute } else { *node };
+            let swap = |node: &NodeId| {
+                if node == lost_replica {
+                    *substitute
+                } else {
+                    *node
+                }
+            };
             model
                 .get_or_add_move(model_index, reassignment.origin.clone(), MoveReason::Cancel)
                 .target = reassignment.target.iter().map(swap).collect();
@@ -78,31 +97,47 @@ fn best_destination(
     source: Option<usize>,
 ) -> Option<usize> {
     let is_large = model.weight(partition) > 0;
-    let ranked = model.brokers.iter().enumerate().filter_map(|(destination, broker)| {
-        let lacks_headroom =
-            !model.has_headroom(partition, model.disk_for_new_replica(partition, destination)?);
-        // Bytes decide only for a large replica. A broker's weight is the bytes of its large replicas.
-        let load = (if is_large { broker.weight } else { 0 }, broker.replica_count);
-        Some((
-            (
-                model.replicas_in_rack(partition, destination, source),
-                lacks_headroom,
-                broker.service != ServiceState::Serving,
-                load,
-            ),
-            destination,
-        ))
-    });
+    let ranked = model
+        .brokers
+        .iter()
+        .enumerate()
+        .filter_map(|(destination, broker)| {
+            let lacks_headroom = !model.has_headroom(
+                partition,
+                model.disk_for_new_replica(partition, destination)?,
+            );
+            // Bytes decide only for a large replica. A broker's weight is the bytes of its large replicas.
+            let load = (
+                if is_large { broker.weight } else { 0 },
+                broker.replica_count,
+            );
+            Some((
+                (
+                    model.replicas_in_rack(partition, destination, source),
+                    lacks_headroom,
+                    broker.service != ServiceState::Serving,
+                    load,
+                ),
+                destination,
+            ))
+        });
     ranked.min().map(|(_, destination)| destination)
 }
 
 fn replica_brokers(model: &ClusterModel<'_>, partition: usize) -> Vec<usize> {
-    model.planned_replicas(partition).iter().filter_map(|node| model.broker_index(*node)).collect()
+    model
+        .planned_replicas(partition)
+        .iter()
+        .filter_map(|node| model.broker_index(*node))
+        .collect()
 }
 
 /// Plans the moves that give partitions the replication factor that an operator has set, and that replace replicas on leaving or dead brokers. Counts the partitions that cannot move in `plan.blocked`.
 pub(super) fn replace_and_resize(model: &mut ClusterModel<'_>) {
-    let has_evictions = model.brokers.iter().any(|broker| broker.service == ServiceState::Leaving)
+    let has_evictions = model
+        .brokers
+        .iter()
+        .any(|broker| broker.service == ServiceState::Leaving)
         || !model.input.dead_nodes.is_empty();
     for partition in 0..model.partitions.len() {
         let sized = model.partitions[partition];
@@ -142,25 +177,37 @@ fn change_replication_factor(
     replication_factor: usize,
 ) -> bool {
     while model.planned_replicas(partition).len() > replication_factor {
-        let SizedPartition { topic, partition_index, image, .. } = model.partitions[partition];
+        let SizedPartition {
+            topic,
+            partition_index,
+            image,
+            ..
+        } = model.partitions[partition];
         let is_large = model.weight(partition) > 0;
         // Drop first a replica that is out of sync, then a damaged one, one that must leave anyway, one in a shared rack, one on a loaded broker.
-        let worst = replica_brokers(model, partition).into_iter().max_by_key(|&source| {
-            let broker = &model.brokers[source];
-            let load = (if is_large { broker.weight } else { 0 }, broker.replica_count);
-            (
-                !image.isr.contains(&broker.id),
-                model.image.is_damaged(broker.id, topic.id, partition_index),
-                eviction_reason(model, partition, source).is_some(),
-                model.replicas_in_rack(partition, source, None),
-                load,
-            )
-        });
+        let worst = replica_brokers(model, partition)
+            .into_iter()
+            .max_by_key(|&source| {
+                let broker = &model.brokers[source];
+                let load = (
+                    if is_large { broker.weight } else { 0 },
+                    broker.replica_count,
+                );
+                (
+                    !image.isr.contains(&broker.id),
+                    model.image.is_damaged(broker.id, topic.id, partition_index),
+                    eviction_reason(model, partition, source).is_some(),
+                    model.replicas_in_rack(partition, source, None),
+                    load,
+                )
+            });
         let Some(worst) = worst else { return false };
         model.plan_move(partition, Some(worst), None, MoveReason::Factor);
     }
     while model.planned_replicas(partition).len() < replication_factor {
-        let Some(destination) = best_destination(model, partition, None) else { return false };
+        let Some(destination) = best_destination(model, partition, None) else {
+            return false;
+        };
         model.plan_move(partition, None, Some(destination), MoveReason::Factor);
     }
     true
@@ -170,7 +217,9 @@ fn change_replication_factor(
 fn replace_evicted_replicas(model: &mut ClusterModel<'_>, partition: usize) -> bool {
     let mut is_done = true;
     for source in replica_brokers(model, partition) {
-        let Some(reason) = eviction_reason(model, partition, source) else { continue };
+        let Some(reason) = eviction_reason(model, partition, source) else {
+            continue;
+        };
         match best_destination(model, partition, Some(source)) {
             Some(destination) => {
                 model.plan_move(partition, Some(source), Some(destination), reason);
@@ -187,8 +236,10 @@ fn replace_evicted_replicas(model: &mut ClusterModel<'_>, partition: usize) -> b
 
 /// Whether every node that stays has the partition in sync, so that a node may leave with its replica.
 fn is_in_sync_on_all_staying(model: &ClusterModel<'_>, partition: usize) -> bool {
-    let mut remaining_brokers =
-        model.brokers.iter().filter(|broker| broker.service != ServiceState::Leaving);
+    let mut remaining_brokers = model
+        .brokers
+        .iter()
+        .filter(|broker| broker.service != ServiceState::Leaving);
     remaining_brokers.all(|broker| model.partitions[partition].image.isr.contains(&broker.id))
 }
 
@@ -201,7 +252,11 @@ pub(super) fn relieve_full_disks(model: &mut ClusterModel<'_>) {
             disk.used_percent_with(0) >= model.input.full_percent
                 || image.unwritable_directories(node).contains(&disk.id)
         };
-        if !model.brokers[source].disks.iter().any(|disk| is_full(model, disk)) {
+        if !model.brokers[source]
+            .disks
+            .iter()
+            .any(|disk| is_full(model, disk))
+        {
             continue;
         }
 
@@ -213,7 +268,10 @@ pub(super) fn relieve_full_disks(model: &mut ClusterModel<'_>) {
 
         // Replicas that are on their way out count first, or each plan would move as many again.
         partitions.sort_by_key(|partition| {
-            (!model.partitions[*partition].is_moving(), Reverse(model.partitions[*partition].bytes))
+            (
+                !model.partitions[*partition].is_moving(),
+                Reverse(model.partitions[*partition].bytes),
+            )
         });
         for partition in partitions {
             let Some(disk) = model
@@ -224,7 +282,12 @@ pub(super) fn relieve_full_disks(model: &mut ClusterModel<'_>) {
                 continue;
             };
 
-            let SizedPartition { topic, partition_index, bytes, .. } = model.partitions[partition];
+            let SizedPartition {
+                topic,
+                partition_index,
+                bytes,
+                ..
+            } = model.partitions[partition];
             let is_moving_away = match topic.reassignments.get(&partition_index) {
                 Some(reassignment) => !reassignment.target.contains(&node),
                 None if !model.planned_replicas(partition).contains(&node) => true,
@@ -252,8 +315,15 @@ fn move_to_free_disk(model: &mut ClusterModel<'_>, partition: usize, source: usi
     let destination = (0..model.brokers.len())
         .filter(is_better)
         .min_by_key(|destination| model.brokers[*destination].weight);
-    let Some(destination) = destination else { return false };
+    let Some(destination) = destination else {
+        return false;
+    };
 
-    model.plan_move(partition, Some(source), Some(destination), MoveReason::FullDisk);
+    model.plan_move(
+        partition,
+        Some(source),
+        Some(destination),
+        MoveReason::FullDisk,
+    );
     true
 }

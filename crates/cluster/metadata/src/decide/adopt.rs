@@ -20,9 +20,13 @@ pub(super) fn adopt_topics(
     next_producer_id: i64,
 ) -> Vec<Result<(), ControllerError>> {
     if draft.image().next_producer_id < next_producer_id {
-        draft.append(vec![MetadataRecord::ProducerIds { next: next_producer_id }]);
+        draft.append(vec![MetadataRecord::ProducerIds {
+            next: next_producer_id,
+        }]);
     }
-    draft.decide_each(topics, |image, topic| Ok((adopted_topic_records(image, node, topic)?, ())))
+    draft.decide_each(topics, |image, topic| {
+        Ok((adopted_topic_records(image, node, topic)?, ()))
+    })
 }
 
 /// The records that create one topic taken over from another cluster. It keeps its id and its leader epochs, and `node` is the only replica.
@@ -41,7 +45,10 @@ fn adopted_topic_records(
     }
     if let Some(other) = find_colliding_topic(image, name) {
         let reason = format!("Topic '{name}' collides with existing topic: {other}");
-        return Err(ControllerError::InvalidTopicName { name: name.clone(), reason });
+        return Err(ControllerError::InvalidTopicName {
+            name: name.clone(),
+            reason,
+        });
     }
 
     if !(1..=PARTITIONS_PER_OPERATION_MAX).contains(&topic.leader_epochs.len()) {
@@ -55,8 +62,11 @@ fn adopted_topic_records(
 
     check_config_values(&topic.configs)?;
     let id = topic.id;
-    let mut records =
-        vec![MetadataRecord::Topic { id, name: name.clone(), internal: topic.internal }];
+    let mut records = vec![MetadataRecord::Topic {
+        id,
+        name: name.clone(),
+        internal: topic.internal,
+    }];
     for (partition_index, leader_epoch) in (0..).zip(&topic.leader_epochs) {
         let image = PartitionImage {
             election_state: Default::default(),

@@ -19,12 +19,19 @@ pub(super) fn start_rebalance(
     let current = image.balancer_state();
     let trigger = match trigger {
         RebalanceTrigger::Requested => Some(trigger),
-        RebalanceTrigger::Automatic => {
-            current.rebalance.or(defaults.is_balancing_enabled(image).then_some(trigger))
-        }
+        RebalanceTrigger::Automatic => current
+            .rebalance
+            .or(defaults.is_balancing_enabled(image).then_some(trigger)),
     };
     // `is_activated` stays set from now on. Until then, an upgraded cluster keeps its placement.
-    set_balancer_state(image, BalancerState { is_activated: true, rebalance: trigger, ..current })
+    set_balancer_state(
+        image,
+        BalancerState {
+            is_activated: true,
+            rebalance: trigger,
+            ..current
+        },
+    )
 }
 
 /// The record that sets who places the replicas of `topic`. `None` if that is unchanged.
@@ -32,6 +39,8 @@ pub(super) fn set_placement_mode(
     topic: &TopicImage,
     mode: PlacementMode,
 ) -> Option<MetadataRecord> {
-    (topic.placement_mode != mode)
-        .then_some(MetadataRecord::Placing { topic: topic.id, placing: mode })
+    (topic.placement_mode != mode).then_some(MetadataRecord::Placing {
+        topic: topic.id,
+        placing: mode,
+    })
 }

@@ -82,15 +82,22 @@ pub(super) fn register(
         begin_node_epoch(image, node),
     ];
     if old_directories != new_directories {
-        records.push(MetadataRecord::Directories { node, directories: new_directories.to_vec() });
+        records.push(MetadataRecord::Directories {
+            node,
+            directories: new_directories.to_vec(),
+        });
     }
     if current.is_none() && image.brokers().next().is_some() {
-        records
-            .extend(crate::decide::balancing::start_rebalance(view, RebalanceTrigger::Automatic));
+        records.extend(crate::decide::balancing::start_rebalance(
+            view,
+            RebalanceTrigger::Automatic,
+        ));
     }
 
     let is_listed = |id: Uuid| new_directories.iter().any(|directory| directory.id == id);
-    let first_directory = old_directories.first().map(|first_directory| first_directory.id);
+    let first_directory = old_directories
+        .first()
+        .map(|first_directory| first_directory.id);
     let data_loss = |topic: &TopicImage, partition: i32| match topic
         .directory(partition, node)
         .or(first_directory)
@@ -102,7 +109,11 @@ pub(super) fn register(
     };
     records.extend(partition_changes(
         view,
-        &BrokerChange { node, is_alive: !registration.fenced, data_loss: &data_loss },
+        &BrokerChange {
+            node,
+            is_alive: !registration.fenced,
+            data_loss: &data_loss,
+        },
     ));
 
     if let Some(first_directory) = new_directories.first() {
@@ -151,11 +162,17 @@ fn is_successor(old_directories: &[Directory], new_directories: &[Directory]) ->
 }
 
 fn begin_node_epoch(image: &Image, node: NodeId) -> MetadataRecord {
-    MetadataRecord::NodeEpoch { node, epoch: image.node_epoch(node).next() }
+    MetadataRecord::NodeEpoch {
+        node,
+        epoch: image.node_epoch(node).next(),
+    }
 }
 
 pub(super) fn end_node_epoch(image: &Image, node: NodeId) -> MetadataRecord {
-    MetadataRecord::NodeEpoch { node, epoch: image.node_epoch(node).ended() }
+    MetadataRecord::NodeEpoch {
+        node,
+        epoch: image.node_epoch(node).ended(),
+    }
 }
 
 /// Fences a broker that is unreachable. Unlike a controlled shutdown, this also ends its node epoch, the period in which the other nodes accept its writes.
@@ -211,12 +228,17 @@ pub(super) fn unregister(
         return Err(ControllerError::UnknownBroker { node });
     }
     let mut records = partition_changes(view, &BrokerChange::fenced(node));
-    records.extend(crate::shared_settings::preserve_shared_settings(image, |other| *other != node));
+    records.extend(crate::shared_settings::preserve_shared_settings(
+        image,
+        |other| *other != node,
+    ));
     records.push(MetadataRecord::UnregisterBroker { node });
     records.push(end_node_epoch(image, node));
     if image.balancer_state().is_activated {
-        records
-            .extend(crate::decide::balancing::start_rebalance(view, RebalanceTrigger::Automatic));
+        records.extend(crate::decide::balancing::start_rebalance(
+            view,
+            RebalanceTrigger::Automatic,
+        ));
     }
     Ok((records, ()))
 }
@@ -234,16 +256,23 @@ pub(super) fn report_loss(
     if previous_epoch != current {
         let reported_epoch = previous_epoch.unwrap_or(-1);
         let current = current.unwrap_or(-1);
-        return Err(ControllerError::StaleBrokerEpoch { node, given: reported_epoch, current });
+        return Err(ControllerError::StaleBrokerEpoch {
+            node,
+            given: reported_epoch,
+            current,
+        });
     }
 
-    let first_directory = image.directories(node).first().map(|first_directory| first_directory.id);
+    let first_directory = image
+        .directories(node)
+        .first()
+        .map(|first_directory| first_directory.id);
     let data_loss = |topic: &TopicImage, partition: i32| match loss {
         _ if is_injected(Mutant::LossIsIgnored) => DataLoss::None,
         DataLossReport::Crash { .. } if is_injected(Mutant::CrashIsIgnored) => DataLoss::None,
-        DataLossReport::Crash { is_relaxed: is_relaxed_by_default }
-            if has_relaxed_durability(image, topic, node, *is_relaxed_by_default) =>
-        {
+        DataLossReport::Crash {
+            is_relaxed: is_relaxed_by_default,
+        } if has_relaxed_durability(image, topic, node, *is_relaxed_by_default) => {
             DataLoss::Unsynced
         }
         DataLossReport::Crash { .. } => DataLoss::Crashed,
@@ -259,11 +288,18 @@ pub(super) fn report_loss(
         DataLossReport::Everything => DataLoss::Lost,
     };
 
-    let mut records =
-        Vec::from_iter(image.is_alive(node).then_some(MetadataRecord::FenceBroker { node }));
+    let mut records = Vec::from_iter(
+        image
+            .is_alive(node)
+            .then_some(MetadataRecord::FenceBroker { node }),
+    );
     records.extend(partition_changes(
         view,
-        &BrokerChange { node, is_alive: false, data_loss: &data_loss },
+        &BrokerChange {
+            node,
+            is_alive: false,
+            data_loss: &data_loss,
+        },
     ));
     Ok((records, ()))
 }

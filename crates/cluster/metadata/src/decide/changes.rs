@@ -35,7 +35,9 @@ impl DecisionContext<'_> {
         mut next: PartitionImage,
         lost_replica: Option<NodeId>,
     ) -> Vec<MetadataRecord> {
-        let Some(before) = topic.partition(partition_index) else { return Vec::new() };
+        let Some(before) = topic.partition(partition_index) else {
+            return Vec::new();
+        };
         if let Some(successor) = self.fitter_leader((topic, partition_index), before, &next) {
             set_leader(&mut next, Some(successor));
         }
@@ -47,8 +49,10 @@ impl DecisionContext<'_> {
             next.leader.is_none() || !next.election_state.eligible.is_empty();
         // An unclean election may have lost records.
         if next.election_state.unclean_epoch != before.election_state.unclean_epoch {
-            next.election_state.losses =
-                next.election_state.losses.with_loss(next.election_state.unclean_epoch);
+            next.election_state.losses = next
+                .election_state
+                .losses
+                .with_loss(next.election_state.unclean_epoch);
         }
 
         if next == *before {
@@ -57,11 +61,16 @@ impl DecisionContext<'_> {
 
         next.partition_epoch = before.partition_epoch + 1;
         let safety_records =
-            next.election_state.change_records(&before.election_state, topic.id, partition_index);
-        [MetadataRecord::partition_change(topic.id, partition_index, next)]
-            .into_iter()
-            .chain(safety_records)
-            .collect()
+            next.election_state
+                .change_records(&before.election_state, topic.id, partition_index);
+        [MetadataRecord::partition_change(
+            topic.id,
+            partition_index,
+            next,
+        )]
+        .into_iter()
+        .chain(safety_records)
+        .collect()
     }
 
     /// Why the replica of a partition on `node` should not lead, if there is a reason: the worse of damage to the replica and the state of its node.
@@ -75,7 +84,10 @@ impl DecisionContext<'_> {
         } else {
             LeaderPenalty::None
         };
-        replica_penalty.max(self.image.leader_penalty(node, topic.directory(partition_index, node)))
+        replica_penalty.max(
+            self.image
+                .leader_penalty(node, topic.directory(partition_index, node)),
+        )
     }
 
     /// The in-sync replica that takes over from a leader which is slow, drained, damaged or unable to write. `None` if the leader is fit, or no replica is fitter.
@@ -105,8 +117,9 @@ impl DecisionContext<'_> {
     pub(super) fn move_leaders_from(self, node: NodeId) -> Vec<MetadataRecord> {
         let mut records = Vec::new();
         for topic in self.image.topics_by_id() {
-            for (partition_index, partition) in
-                (0..).zip(&topic.partitions).filter(|(_, partition)| partition.leader == Some(node))
+            for (partition_index, partition) in (0..)
+                .zip(&topic.partitions)
+                .filter(|(_, partition)| partition.leader == Some(node))
             {
                 // `change_partition` picks the fitter leader.
                 records.extend(self.change_partition(
@@ -146,7 +159,10 @@ impl DecisionContext<'_> {
         let outside_isr: NodeList = before.isr_and_elr().filter(is_outside_isr).collect();
         let can_commit = || {
             next.leader.is_some()
-                && next.isr.len() >= self.defaults.min_in_sync(self.image, topic, partition_index)
+                && next.isr.len()
+                    >= self
+                        .defaults
+                        .min_in_sync(self.image, topic, partition_index)
         };
         if outside_isr.is_empty() || can_commit() || is_injected(Mutant::NobodyIsEligible) {
             return NodeList::default();

@@ -12,7 +12,9 @@ pub(super) fn check_broker_epoch(
     node: NodeId,
     epoch: i64,
 ) -> Result<&BrokerImage, ControllerError> {
-    let broker = image.broker(node).ok_or(ControllerError::UnknownBroker { node })?;
+    let broker = image
+        .broker(node)
+        .ok_or(ControllerError::UnknownBroker { node })?;
     if broker.epoch != epoch {
         return Err(ControllerError::StaleBrokerEpoch {
             node,
@@ -28,9 +30,12 @@ pub(super) fn find_partition(
     id: TopicId,
     partition: i32,
 ) -> Result<(&TopicImage, &PartitionImage), ControllerError> {
-    let topic = image.topic_by_id(id).ok_or(ControllerError::UnknownTopicId { id })?;
-    let state =
-        topic.partition(partition).ok_or(ControllerError::UnknownPartition { id, partition })?;
+    let topic = image
+        .topic_by_id(id)
+        .ok_or(ControllerError::UnknownTopicId { id })?;
+    let state = topic
+        .partition(partition)
+        .ok_or(ControllerError::UnknownPartition { id, partition })?;
     Ok((topic, state))
 }
 

@@ -19,12 +19,22 @@ type Overrides = BTreeMap<String, String>;
 
 /// Whether one more group may have config overrides. All groups under the name prefix of one ACL count against a common part of the limit.
 fn is_within_group_limit(image: &Image, id: &str) -> bool {
-    share::fits_user_limit((image.configured_groups().count(), CONFIGURED_GROUPS_MAX), 1, || {
-        let scope = image.policy().acls().longest_allowed_prefix(Resource::group(id));
-        scope.map_or(0, |scope| {
-            image.configured_groups().filter(|group| group.starts_with(scope)).count()
-        })
-    })
+    share::fits_user_limit(
+        (image.configured_groups().count(), CONFIGURED_GROUPS_MAX),
+        1,
+        || {
+            let scope = image
+                .policy()
+                .acls()
+                .longest_allowed_prefix(Resource::group(id));
+            scope.map_or(0, |scope| {
+                image
+                    .configured_groups()
+                    .filter(|group| group.starts_with(scope))
+                    .count()
+            })
+        },
+    )
 }
 
 /// Handles `AlterConfigs` for one resource. Returns the records, and the config overrides that result. An internal topic keeps its fixed settings.
@@ -39,13 +49,21 @@ pub(super) fn alter_config(
         return Err(ControllerError::UnknownTopic { name: name.clone() });
     }
 
-    let before: Overrides =
-        image.config(resource).map(|overrides| (**overrides).clone()).unwrap_or_default();
+    let before: Overrides = image
+        .config(resource)
+        .map(|overrides| (**overrides).clone())
+        .unwrap_or_default();
     let mut after = match &alteration.change {
         ConfigChange::Replace(overrides) => overrides.clone(),
-        ConfigChange::ReplaceExcept { overrides: new_overrides, retained_keys } => {
+        ConfigChange::ReplaceExcept {
+            overrides: new_overrides,
+            retained_keys,
+        } => {
             let retained = before.iter().filter(|(key, _)| retained_keys.contains(key));
-            retained.chain(new_overrides).map(|(key, value)| (key.clone(), value.clone())).collect()
+            retained
+                .chain(new_overrides)
+                .map(|(key, value)| (key.clone(), value.clone()))
+                .collect()
         }
         ConfigChange::Incremental(edits) => apply_edits(&before, edits)?,
     };
@@ -81,20 +99,25 @@ pub(super) fn alter_config(
     let removals = before
         .keys()
         .filter(|key| !after.contains_key(*key))
-        .map(|key| MetadataRecord::RemoveConfig { resource: resource.clone(), key: key.clone() });
-    let updates =
-        after.iter().filter(|(key, value)| before.get(*key) != Some(value)).map(|(key, value)| {
-            MetadataRecord::SetConfig {
-                resource: resource.clone(),
-                key: key.clone(),
-                value: value.clone(),
-            }
+        .map(|key| MetadataRecord::RemoveConfig {
+            resource: resource.clone(),
+            key: key.clone(),
+        });
+    let updates = after
+        .iter()
+        .filter(|(key, value)| before.get(*key) != Some(value))
+        .map(|(key, value)| MetadataRecord::SetConfig {
+            resource: resource.clone(),
+            key: key.clone(),
+            value: value.clone(),
         });
 
     Ok((
         removals
             .chain(updates)
-            .chain(super::tier_settings::disable_tiering_records(image, resource, &after))
+            .chain(super::tier_settings::disable_tiering_records(
+                image, resource, &after,
+            ))
             .collect(),
         after,
     ))
@@ -109,10 +132,13 @@ pub(super) fn check_delivery_delay(
     after: &Overrides,
 ) -> Result<(), ControllerError> {
     let has_delay = |overrides: &Overrides| {
-        overrides.get("delivery.delay").is_some_and(|value| value == "true")
+        overrides
+            .get("delivery.delay")
+            .is_some_and(|value| value == "true")
     };
-    let is_compacted =
-        after.get("cleanup.policy").is_some_and(|list| split_list(list).contains(&"compact"));
+    let is_compacted = after
+        .get("cleanup.policy")
+        .is_some_and(|list| split_list(list).contains(&"compact"));
     let reason = match has_delay(after) {
         false if has_delay(before) => "delivery.delay cannot be switched off; create a new topic",
         true if is_internal || is_compacted => {
@@ -120,7 +146,9 @@ pub(super) fn check_delivery_delay(
         }
         _ => return Ok(()),
     };
-    Err(ControllerError::InvalidConfig { reason: reason.to_owned() })
+    Err(ControllerError::InvalidConfig {
+        reason: reason.to_owned(),
+    })
 }
 
 /// Applies `IncrementalAlterConfigs` edits to a copy of `before`. Rejects two edits of one key.
@@ -139,7 +167,10 @@ fn apply_edits(
         let value = match edit {
             ConfigEdit::Delete => None,
             ConfigEdit::Set(value) => Some(value.clone()),
-            ConfigEdit::Append { items: added_items, default } => {
+            ConfigEdit::Append {
+                items: added_items,
+                default,
+            } => {
                 let mut list = split_list(before.get(key).unwrap_or(default));
                 for item in split_list(added_items) {
                     if !list.contains(&item) {
@@ -148,7 +179,10 @@ fn apply_edits(
                 }
                 Some(list.join(","))
             }
-            ConfigEdit::Subtract { items: removed_items, default } => {
+            ConfigEdit::Subtract {
+                items: removed_items,
+                default,
+            } => {
                 let removed_items = split_list(removed_items);
                 let mut list = split_list(before.get(key).unwrap_or(default));
                 list.retain(|item| !removed_items.contains(item));
@@ -164,14 +198,20 @@ fn apply_edits(
 }
 
 fn split_list(list: &str) -> Vec<&str> {
-    list.split(',').map(str::trim).filter(|item| !item.is_empty()).collect()
+    list.split(',')
+        .map(str::trim)
+        .filter(|item| !item.is_empty())
+        .collect()
 }
 
 /// Rejects a config value that is longer than `CONFIG_VALUE_BYTES_MAX`.
 pub(super) fn check_config_values(
     configs: &BTreeMap<String, String>,
 ) -> Result<(), ControllerError> {
-    match configs.iter().find(|(_, value)| value.len() > CONFIG_VALUE_BYTES_MAX) {
+    match configs
+        .iter()
+        .find(|(_, value)| value.len() > CONFIG_VALUE_BYTES_MAX)
+    {
         None => Ok(()),
         Some((key, _)) => Err(ControllerError::InvalidConfig {
             reason: format!(

@@ -63,8 +63,12 @@ impl ControllerDefaults {
     /// Whether `unclean.leader.election.enable` is on for a topic.
     #[must_use]
     pub fn allows_unclean(&self, image: &Image, topic: &TopicImage) -> bool {
-        let configured =
-            topic_setting(image, topic, self.node, ["unclean.leader.election.enable"; 2]);
+        let configured = topic_setting(
+            image,
+            topic,
+            self.node,
+            ["unclean.leader.election.enable"; 2],
+        );
         configured.map_or(self.allows_unclean, |value| value == "true")
     }
 }
@@ -84,7 +88,8 @@ impl Image {
     /// Whether `node` syncs some topic only after it has acknowledged. `default` is the node's start setting.
     #[must_use]
     pub fn has_relaxed_topic(&self, node: NodeId, default: bool) -> bool {
-        self.topics().any(|topic| has_relaxed_durability(self, topic, node, default))
+        self.topics()
+            .any(|topic| has_relaxed_durability(self, topic, node, default))
     }
 }
 

@@ -57,6 +57,8 @@ fn without_demoted(
         .min_in_sync(view.image, topic, partition_index)
         .max(IN_SYNC_WITHOUT_DEMOTED_MIN);
     let new_isr = isr().filter(|node| *node == leader || !excluded_nodes.contains(node));
-    (healthy_replicas.count() >= min_isr)
-        .then(|| PartitionImage { isr: new_isr.collect(), ..partition.clone() })
+    (healthy_replicas.count() >= min_isr).then(|| PartitionImage {
+        isr: new_isr.collect(),
+        ..partition.clone()
+    })
 }

@@ -23,19 +23,33 @@ pub(super) fn assign_directories(
     );
     let mut assignments = Vec::new();
     for record in records.iter() {
-        let (MetadataRecord::Partition { topic, partition, replicas, .. }
-        | MetadataRecord::PartitionChange { topic, partition, replicas, .. }) = record
+        let (MetadataRecord::Partition {
+            topic,
+            partition,
+            replicas,
+            ..
+        }
+        | MetadataRecord::PartitionChange {
+            topic,
+            partition,
+            replicas,
+            ..
+        }) = record
         else {
             continue;
         };
 
         let topic = *topic;
         let partition = *partition;
-        let old_state = image.topic_by_id(topic).and_then(|topic| topic.partition(partition));
+        let old_state = image
+            .topic_by_id(topic)
+            .and_then(|topic| topic.partition(partition));
         let is_new =
             |node: &NodeId| old_state.is_none_or(|partition| !partition.replicas.contains(node));
         for node in replicas.iter().copied().filter(is_new) {
-            let loads = loads.entry(node).or_insert_with(|| directory_loads(image, node));
+            let loads = loads
+                .entry(node)
+                .or_insert_with(|| directory_loads(image, node));
             let Some((directory, load)) = loads.iter_mut().min_by_key(|(_, load)| *load) else {
                 continue;
             };
@@ -78,7 +92,10 @@ fn directory_loads(image: &Image, node: NodeId) -> Vec<(Uuid, u64)> {
         for directory in local_partitions
             .filter_map(|(partition_index, _)| image.directory_of(topic, partition_index, node))
         {
-            loads.iter_mut().filter(|(id, _)| *id == directory).for_each(|(_, load)| *load += 1);
+            loads
+                .iter_mut()
+                .filter(|(id, _)| *id == directory)
+                .for_each(|(_, load)| *load += 1);
         }
     }
     loads

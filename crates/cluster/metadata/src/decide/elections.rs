@@ -49,7 +49,10 @@ pub(super) fn elect_leaders(
     };
 
     let results = draft.decide_each_in_context(requested, |view, (topic, partition)| {
-        Ok((elect_partition_leader(view, *topic, *partition, election_type)?, ()))
+        Ok((
+            elect_partition_leader(view, *topic, *partition, election_type)?,
+            (),
+        ))
     });
     let elections = requested
         .iter()
@@ -126,7 +129,11 @@ fn force_leader(
     loads: &mut BrokerLoads,
 ) -> Result<Vec<MetadataRecord>, ControllerError> {
     let partition_index = choice.partition.partition;
-    if find_partition(image, choice.partition.topic, partition_index)?.1.leader.is_some() {
+    if find_partition(image, choice.partition.topic, partition_index)?
+        .1
+        .leader
+        .is_some()
+    {
         return Err(ControllerError::ElectionNotNeeded);
     }
 
@@ -135,12 +142,18 @@ fn force_leader(
     let mut records = Vec::new();
     let leader = match choice.leader {
         Some(node) if partition.replicas.contains(&node) && image.is_alive(node) => node,
-        None if partition.replicas.iter().all(|node| image.broker(*node).is_none()) => {
+        None if partition
+            .replicas
+            .iter()
+            .all(|node| image.broker(*node).is_none()) =>
+        {
             let node = best_broker_for_replica(image, &[], loads)
                 .ok_or(ControllerError::EligibleLeadersNotAvailable)?;
             loads.add(&[node]);
-            next.replicas =
-                [node].into_iter().chain(partition.replicas.iter().skip(1).copied()).collect();
+            next.replicas = [node]
+                .into_iter()
+                .chain(partition.replicas.iter().skip(1).copied())
+                .collect();
             if topic.reassignments.contains_key(&partition_index) {
                 records.push(MetadataRecord::Reassignment {
                     topic: topic.id,
@@ -199,10 +212,22 @@ pub(super) fn depose_leader(
     if !partition.replicas.contains(&reporter) {
         return Ok(Vec::new());
     }
-    let Some(node) = partition.leader else { return Ok(Vec::new()) };
+    let Some(node) = partition.leader else {
+        return Ok(Vec::new());
+    };
     // The leader's broker stays alive; only this replica is treated as having lost its records.
-    let broker_change = BrokerChange { node, is_alive: true, data_loss: &|_, _| DataLoss::Lost };
-    Ok(apply_broker_change(view, topic, target.partition, partition, &broker_change))
+    let broker_change = BrokerChange {
+        node,
+        is_alive: true,
+        data_loss: &|_, _| DataLoss::Lost,
+    };
+    Ok(apply_broker_change(
+        view,
+        topic,
+        target.partition,
+        partition,
+        &broker_change,
+    ))
 }
 
 /// Gives the leader of a partition a new epoch.
@@ -225,7 +250,10 @@ pub(super) fn find_partition_at_epoch(
     let requested_epoch = target.leader_epoch;
     let current = partition.leader_epoch.0;
     if requested_epoch != current {
-        return Err(ControllerError::FencedLeaderEpoch { given: requested_epoch, current });
+        return Err(ControllerError::FencedLeaderEpoch {
+            given: requested_epoch,
+            current,
+        });
     }
     Ok((topic, partition))
 }

@@ -46,9 +46,9 @@ pub(super) fn epoch_above_source(source_epoch: i32) -> Result<i32, ControllerErr
     let epoch = source_epoch.max(0).saturating_add(EPOCHS_AHEAD);
     match LeaderEpoch(epoch.saturating_add(EPOCHS_AFTER_SEAL)).first_of_next_era() {
         Some(_) => Ok(epoch),
-        None => {
-            Err(invalid_request(format!("The source's leader epoch {source_epoch} is too high.")))
-        }
+        None => Err(invalid_request(format!(
+            "The source's leader epoch {source_epoch} is too high."
+        ))),
     }
 }
 
@@ -59,12 +59,17 @@ fn raise_leader_epoch(
     partition_index: i32,
     epoch: i32,
 ) -> Vec<MetadataRecord> {
-    let Some(current) = topic.partition(partition_index) else { return Vec::new() };
+    let Some(current) = topic.partition(partition_index) else {
+        return Vec::new();
+    };
     let leader_epoch = LeaderEpoch(epoch.max(current.leader_epoch.0 + 1));
     view.change_partition(
         topic,
         partition_index,
-        PartitionImage { leader_epoch, ..current.clone() },
+        PartitionImage {
+            leader_epoch,
+            ..current.clone()
+        },
         None,
     )
 }
@@ -89,14 +94,23 @@ pub(super) fn start_mirroring(
     };
     // `mirror_state_record` does not use the leader epoch.
     let state_record = mirror_state_record(
-        PartitionAtEpoch { topic: topic_id, partition: partition_index, leader_epoch: 0 },
+        PartitionAtEpoch {
+            topic: topic_id,
+            partition: partition_index,
+            leader_epoch: 0,
+        },
         Some(mirror),
     );
     // The caller has rejected a source epoch that is too high.
-    raise_leader_epoch(view, topic, partition_index, epoch_above_source(source_epoch).unwrap_or(0))
-        .into_iter()
-        .chain([state_record])
-        .collect()
+    raise_leader_epoch(
+        view,
+        topic,
+        partition_index,
+        epoch_above_source(source_epoch).unwrap_or(0),
+    )
+    .into_iter()
+    .chain([state_record])
+    .collect()
 }
 
 /// The records for one step that the leader of a mirrored partition reports: its next phase, and a new leader epoch where the step needs one. A step that does not fit the current phase changes nothing.
@@ -108,34 +122,55 @@ pub(super) fn apply_step(
     step: &MirrorStep,
 ) -> Result<Vec<MetadataRecord>, ControllerError> {
     let (topic, partition) = find_partition_at_epoch(view, target)?;
-    let mirror =
-        topic.mirror.as_ref().and_then(|mirrored_topic| view.image.mirror(&mirrored_topic.mirror));
+    let mirror = topic
+        .mirror
+        .as_ref()
+        .and_then(|mirrored_topic| view.image.mirror(&mirrored_topic.mirror));
     let Some((mirror, current)) = mirror.zip(partition.mirror.as_deref()) else {
         return Ok(Vec::new());
     };
 
-    let copying = MirroredPartition { phase: MirrorPhase::Copying, ..*current };
+    let copying = MirroredPartition {
+        phase: MirrorPhase::Copying,
+        ..*current
+    };
     let is_copying = matches!(current.phase, MirrorPhase::Copying | MirrorPhase::Skipping);
     let (next, epoch) = match (step, &current.phase) {
         (MirrorStep::ExceedEpoch(source), _) if is_copying => {
             (current.clone(), Some(epoch_above_source(*source)?))
         }
-        (MirrorStep::Start(start), _) if is_copying && *start > current.start => {
-            (MirroredPartition { start: *start, ..copying }, Some(0))
-        }
+        (MirrorStep::Start(start), _) if is_copying && *start > current.start => (
+            MirroredPartition {
+                start: *start,
+                ..copying
+            },
+            Some(0),
+        ),
         (MirrorStep::Synced(time), _) if is_copying => (
-            MirroredPartition { synced_ms: *time, synced_epoch: target.leader_epoch, ..copying },
+            MirroredPartition {
+                synced_ms: *time,
+                synced_epoch: target.leader_epoch,
+                ..copying
+            },
             None,
         ),
         // A partition that has truncated all its records begins where its source does.
-        (MirrorStep::Truncated(0), MirrorPhase::Cutting(1..)) => {
-            (MirroredPartition { synced_ms: 0, ..copying }, None)
-        }
+        (MirrorStep::Truncated(0), MirrorPhase::Cutting(1..)) => (
+            MirroredPartition {
+                synced_ms: 0,
+                ..copying
+            },
+            None,
+        ),
         (MirrorStep::Truncated(_), MirrorPhase::Cutting(_))
         | (MirrorStep::Unseal, MirrorPhase::Sealed(_)) => (copying, None),
-        (MirrorStep::Stop(reason), _) if is_copying => {
-            (MirroredPartition { phase: MirrorPhase::Stopped(reason.clone()), ..copying }, None)
-        }
+        (MirrorStep::Stop(reason), _) if is_copying => (
+            MirroredPartition {
+                phase: MirrorPhase::Stopped(reason.clone()),
+                ..copying
+            },
+            None,
+        ),
         (
             MirrorStep::Seal(end, source_end, source_epoch),
             MirrorPhase::Copying | MirrorPhase::Skipping | MirrorPhase::Stopped(_),
@@ -143,8 +178,9 @@ pub(super) fn apply_step(
             || (mirror.stage == MirrorStage::Promoting && is_copying) =>
         {
             // A promotion that waits can seal a partition any number of times.
-            let safe_epoch =
-                (*source_epoch).min(target.leader_epoch).saturating_add(EPOCHS_AFTER_SEAL);
+            let safe_epoch = (*source_epoch)
+                .min(target.leader_epoch)
+                .saturating_add(EPOCHS_AFTER_SEAL);
             let epoch = safe_epoch.max(target.leader_epoch.saturating_add(1));
             // A leader that has lost sealed records no longer asks the source.
             let source_end = if mirror.stage == MirrorStage::Opening {
@@ -152,19 +188,42 @@ pub(super) fn apply_step(
             } else {
                 *source_end
             };
-            let phase = MirrorPhase::Sealed(Seal { end: *end, source_end, epoch });
-            (MirroredPartition { phase, source_end, ..copying }, Some(epoch))
+            let phase = MirrorPhase::Sealed(Seal {
+                end: *end,
+                source_end,
+                epoch,
+            });
+            (
+                MirroredPartition {
+                    phase,
+                    source_end,
+                    ..copying
+                },
+                Some(epoch),
+            )
         }
         (MirrorStep::Open, MirrorPhase::Sealed(seal)) if mirror.stage == MirrorStage::Opening => {
-            let epoch = partition.leader_epoch.first_of_next_era().map_or(0, |epoch| epoch.0);
-            (MirroredPartition { phase: MirrorPhase::Open(*seal), ..copying }, Some(epoch))
+            let epoch = partition
+                .leader_epoch
+                .first_of_next_era()
+                .map_or(0, |epoch| epoch.0);
+            (
+                MirroredPartition {
+                    phase: MirrorPhase::Open(*seal),
+                    ..copying
+                },
+                Some(epoch),
+            )
         }
         _ => return Ok(Vec::new()),
     };
     let epoch_records = epoch
         .map(|epoch| raise_leader_epoch(view, topic, target.partition, epoch))
         .unwrap_or_default();
-    Ok(epoch_records.into_iter().chain([mirror_state_record(target, Some(next))]).collect())
+    Ok(epoch_records
+        .into_iter()
+        .chain([mirror_state_record(target, Some(next))])
+        .collect())
 }
 
 /// The records that reverse a mirror. Another cluster has promoted its copy of a local topic, and the local topic now follows that copy. Each partition first truncates the records past `seal.end`, where the copying ended.
@@ -179,7 +238,9 @@ pub(super) fn reverse_topic(
         .image
         .topic_by_id(reversal.topic)
         .ok_or(ControllerError::UnknownTopicId { id: reversal.topic })?;
-    view.image.check_reversal(topic, reversal).map_err(invalid_request)?;
+    view.image
+        .check_reversal(topic, reversal)
+        .map_err(invalid_request)?;
     let mirror = MirroredTopic {
         mirror: name.to_owned(),
         source_id: reversal.promoted_id,
@@ -187,8 +248,10 @@ pub(super) fn reverse_topic(
         pending_keys: Default::default(),
     };
 
-    let mut records =
-        vec![MetadataRecord::MirroredTopic { topic: topic.id, mirror: Some(Box::new(mirror)) }];
+    let mut records = vec![MetadataRecord::MirroredTopic {
+        topic: topic.id,
+        mirror: Some(Box::new(mirror)),
+    }];
     for ((partition_index, local), (promoted, epoch)) in
         (0..).zip(&topic.partitions).zip(&reversal.partitions)
     {
@@ -196,8 +259,9 @@ pub(super) fn reverse_topic(
             continue;
         };
         let leader_epoch = LeaderEpoch(epoch_above_source(seal.epoch.max(*epoch))?);
-        let safety =
-            local.election_state.after_unclean_election(leader_epoch, Offset(seal.end.max(0)));
+        let safety = local
+            .election_state
+            .after_unclean_election(leader_epoch, Offset(seal.end.max(0)));
         let next = PartitionImage {
             leader_epoch,
             isr: [leader].into(),
@@ -215,7 +279,11 @@ pub(super) fn reverse_topic(
         };
 
         records.push(mirror_state_record(
-            PartitionAtEpoch { topic: topic.id, partition: partition_index, leader_epoch: 0 },
+            PartitionAtEpoch {
+                topic: topic.id,
+                partition: partition_index,
+                leader_epoch: 0,
+            },
             Some(mirror),
         ));
     }

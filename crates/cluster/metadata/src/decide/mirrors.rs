@@ -46,21 +46,29 @@ pub(super) fn decide_mirror_operation(
 }
 
 fn find_mirror<'a>(image: &'a Image, name: &str) -> Result<&'a Mirror, ControllerError> {
-    image.mirror(name).ok_or_else(|| invalid_request(format!("There is no mirror '{name}'.")))
+    image
+        .mirror(name)
+        .ok_or_else(|| invalid_request(format!("There is no mirror '{name}'.")))
 }
 
 /// Finds a mirror that still follows its source. Fails for a promoted one.
 fn find_unpromoted_mirror<'a>(image: &'a Image, name: &str) -> Result<&'a Mirror, ControllerError> {
     match find_mirror(image, name)? {
-        Mirror { stage: MirrorStage::Opening | MirrorStage::Promoted, .. } => Err(invalid_request(
-            format!("The mirror '{name}' is promoted, and copies nothing more."),
-        )),
+        Mirror {
+            stage: MirrorStage::Opening | MirrorStage::Promoted,
+            ..
+        } => Err(invalid_request(format!(
+            "The mirror '{name}' is promoted, and copies nothing more."
+        ))),
         mirror => Ok(mirror),
     }
 }
 
 fn mirror_record(name: &str, mirror: Mirror) -> MetadataRecord {
-    MetadataRecord::Mirror { name: name.to_owned(), mirror: Some(Box::new(mirror)) }
+    MetadataRecord::Mirror {
+        name: name.to_owned(),
+        mirror: Some(Box::new(mirror)),
+    }
 }
 
 /// The records for a request about the mirror `name`, which copies topics from another cluster. New topics and partitions are decided by `adopt_topic` instead.
@@ -72,25 +80,42 @@ fn change_mirror(
     request: &MirrorChange,
 ) -> Result<Vec<MetadataRecord>, ControllerError> {
     let image = view.image;
-    let stage_record =
-        |stage| Ok(mirror_record(name, Mirror { stage, ..find_mirror(image, name)?.clone() }));
+    let stage_record = |stage| {
+        Ok(mirror_record(
+            name,
+            Mirror {
+                stage,
+                ..find_mirror(image, name)?.clone()
+            },
+        ))
+    };
     Ok(match request {
         MirrorChange::Create(mirror, reversals) => create_mirror(view, name, mirror, reversals)?,
         MirrorChange::SetSelection(choice) => {
-            let mirror =
-                Mirror { choice: choice.clone(), ..find_unpromoted_mirror(image, name)?.clone() };
+            let mirror = Mirror {
+                choice: choice.clone(),
+                ..find_unpromoted_mirror(image, name)?.clone()
+            };
             check_no_overlap(image, name, &mirror)?;
             vec![mirror_record(name, mirror)]
         }
-        MirrorChange::Resume { cluster_id, accepts_gaps } => {
+        MirrorChange::Resume {
+            cluster_id,
+            accepts_gaps,
+        } => {
             let cluster_id = cluster_id.clone();
             let stage = MirrorStage::Copying;
             let resume_record = mirror_record(
                 name,
-                Mirror { cluster_id, stage, ..find_unpromoted_mirror(image, name)?.clone() },
+                Mirror {
+                    cluster_id,
+                    stage,
+                    ..find_unpromoted_mirror(image, name)?.clone()
+                },
             );
-            let partitions = image.mirrored_partitions(name).filter_map(|(target, partition)| {
-                match partition.phase {
+            let partitions = image
+                .mirrored_partitions(name)
+                .filter_map(|(target, partition)| match partition.phase {
                     MirrorPhase::Stopped(_) if *accepts_gaps => {
                         Some(phase_record(target, partition, MirrorPhase::Skipping))
                     }
@@ -98,8 +123,7 @@ fn change_mirror(
                         Some(phase_record(target, partition, MirrorPhase::Copying))
                     }
                     _ => None,
-                }
-            });
+                });
             partitions.chain([resume_record]).collect()
         }
         MirrorChange::EnterStage(stage) => match (find_mirror(image, name)?.stage, *stage) {
@@ -120,7 +144,9 @@ fn change_mirror(
                 vec![stage_record(*stage)?]
             }
             _ => {
-                return Err(invalid_request(format!("The mirror '{name}' has changed meanwhile.")));
+                return Err(invalid_request(format!(
+                    "The mirror '{name}' has changed meanwhile."
+                )));
             }
         },
         MirrorChange::OpenForWrites(expected_partitions) => {
@@ -132,24 +158,32 @@ fn change_mirror(
                 .map(if_sealed)
                 .eq(expected_partitions.iter().copied().map(Some));
             if !is_same || find_mirror(image, name)?.stage != MirrorStage::Promoting {
-                return Err(invalid_request(format!("The mirror '{name}' has changed meanwhile.")));
+                return Err(invalid_request(format!(
+                    "The mirror '{name}' has changed meanwhile."
+                )));
             }
             vec![stage_record(MirrorStage::Opening)?]
         }
         MirrorChange::Delete => delete_mirror(image, name)?,
         MirrorChange::SetTopicSettings(topic, settings, waiting) => {
-            let mirrored_topic =
-                image.topic_by_id(*topic).and_then(|topic| topic.mirror.as_deref());
-            Vec::from_iter(mirrored_topic.filter(|mirrored| mirrored.mirror == name).map(
-                |mirrored| {
-                    let mirror = Some(Box::new(MirroredTopic {
-                        settings: settings.clone(),
-                        pending_keys: waiting.clone(),
-                        ..mirrored.clone()
-                    }));
-                    MetadataRecord::MirroredTopic { topic: *topic, mirror }
-                },
-            ))
+            let mirrored_topic = image
+                .topic_by_id(*topic)
+                .and_then(|topic| topic.mirror.as_deref());
+            Vec::from_iter(
+                mirrored_topic
+                    .filter(|mirrored| mirrored.mirror == name)
+                    .map(|mirrored| {
+                        let mirror = Some(Box::new(MirroredTopic {
+                            settings: settings.clone(),
+                            pending_keys: waiting.clone(),
+                            ..mirrored.clone()
+                        }));
+                        MetadataRecord::MirroredTopic {
+                            topic: *topic,
+                            mirror,
+                        }
+                    }),
+            )
         }
         MirrorChange::SetAcls(requested) => copy_acls(image, name, requested)?,
         MirrorChange::AdoptTopic(_) => Vec::new(),
@@ -170,13 +204,18 @@ fn create_mirror(
     }
 
     if view.image.mirrors().count() >= MIRRORS_MAX {
-        return Err(invalid_request(format!("A cluster has at most {MIRRORS_MAX} mirrors.")));
+        return Err(invalid_request(format!(
+            "A cluster has at most {MIRRORS_MAX} mirrors."
+        )));
     }
 
     check_no_overlap(view.image, name, mirror)?;
     let mut records = vec![mirror_record(name, mirror.clone())];
     let mut reversed_topics = BTreeSet::new();
-    for reversal in reversals.iter().filter(|reversal| reversed_topics.insert(reversal.topic)) {
+    for reversal in reversals
+        .iter()
+        .filter(|reversal| reversed_topics.insert(reversal.topic))
+    {
         records.extend(mirror_steps::reverse_topic(view, name, reversal)?);
     }
     Ok(records)
@@ -205,18 +244,28 @@ fn check_no_overlap(image: &Image, name: &str, mirror: &Mirror) -> Result<(), Co
 /// The records that delete a mirror and leave its topics as ordinary ones. Fails while one of them is still read-only, because it has not been promoted.
 fn delete_mirror(image: &Image, name: &str) -> Result<Vec<MetadataRecord>, ControllerError> {
     let mirror = find_mirror(image, name)?;
-    if image.mirrored_partitions(name).any(|(_, partition)| partition.is_read_only()) {
+    if image
+        .mirrored_partitions(name)
+        .any(|(_, partition)| partition.is_read_only())
+    {
         return Err(invalid_request(format!(
             "The mirror '{name}' has read-only topics. Promote it, or delete those topics while it is paused."
         )));
     }
 
-    let partitions =
-        image.mirrored_partitions(name).map(|(target, _)| mirror_state_record(target, None));
+    let partitions = image
+        .mirrored_partitions(name)
+        .map(|(target, _)| mirror_state_record(target, None));
     let topics = image
         .topics_of_mirror(name)
-        .map(|topic| MetadataRecord::MirroredTopic { topic: topic.id, mirror: None });
-    let removal = MetadataRecord::Mirror { name: name.to_owned(), mirror: None };
+        .map(|topic| MetadataRecord::MirroredTopic {
+            topic: topic.id,
+            mirror: None,
+        });
+    let removal = MetadataRecord::Mirror {
+        name: name.to_owned(),
+        mirror: None,
+    };
     Ok(partitions
         .chain(topics)
         .chain(hand_over_acls(image, name, mirror))
@@ -290,11 +339,19 @@ fn hand_over_acls(image: &Image, name: &str, deleted: &Mirror) -> Vec<MetadataRe
             for acl in covering.filter(|acl| mirror.acls.contains(acl)) {
                 let literal_acl = literal_acl_for(acl, &topic.name);
                 acls.remove(&literal_acl);
-                records.push(MetadataRecord::Policy(Box::new(PolicyChange::AddAcl(literal_acl))));
+                records.push(MetadataRecord::Policy(Box::new(PolicyChange::AddAcl(
+                    literal_acl,
+                ))));
             }
         }
         if acls != mirror.acls {
-            records.push(mirror_record(sibling, Mirror { acls, ..mirror.clone() }));
+            records.push(mirror_record(
+                sibling,
+                Mirror {
+                    acls,
+                    ..mirror.clone()
+                },
+            ));
         }
     }
     records
@@ -318,14 +375,29 @@ fn replace_acls(
             .map(PolicyChange::RemoveAcl),
     );
 
-    for acl in desired_acls.iter().filter(|acl| !policy.acls().contains(acl)) {
+    for acl in desired_acls
+        .iter()
+        .filter(|acl| !policy.acls().contains(acl))
+    {
         changes.push(PolicyChange::AddAcl(acl.clone()));
         mirror_acls.insert(acl.clone());
     }
 
-    let mirror_update = (mirror_acls != mirror.acls)
-        .then(|| mirror_record(name, Mirror { acls: mirror_acls, ..mirror.clone() }));
-    changes.into_iter().map(Box::new).map(MetadataRecord::Policy).chain(mirror_update).collect()
+    let mirror_update = (mirror_acls != mirror.acls).then(|| {
+        mirror_record(
+            name,
+            Mirror {
+                acls: mirror_acls,
+                ..mirror.clone()
+            },
+        )
+    });
+    changes
+        .into_iter()
+        .map(Box::new)
+        .map(MetadataRecord::Policy)
+        .chain(mirror_update)
+        .collect()
 }
 
 /// Creates a mirrored topic, or adds the partitions that its source has gained. The new partitions are read-only from the start.
@@ -366,7 +438,11 @@ fn adopt_topic(
                 mirrored.mirror == name && mirrored.is_copy_of(adoption.source_id)
             }) =>
         {
-            let new_partitions = NewPartitions { name: topic.clone(), total, assignments: None };
+            let new_partitions = NewPartitions {
+                name: topic.clone(),
+                total,
+                assignments: None,
+            };
             topics::create_partitions(
                 draft,
                 &[new_partitions],
@@ -376,7 +452,11 @@ fn adopt_topic(
             .remove(0)?;
             (existing.id, existing.partitions.len())
         }
-        Some(_) => return Err(ControllerError::TopicExists { name: topic.clone() }),
+        Some(_) => {
+            return Err(ControllerError::TopicExists {
+                name: topic.clone(),
+            });
+        }
     };
 
     let view = draft.context();

@@ -33,14 +33,18 @@ pub(super) fn reassign(
     request: &NewReplicas,
     may_change_factor: bool,
 ) -> Result<Vec<MetadataRecord>, ControllerError> {
-    let unknown = || ControllerError::UnknownTopic { name: request.topic.clone() };
+    let unknown = || ControllerError::UnknownTopic {
+        name: request.topic.clone(),
+    };
     let (topic, partition) = find_partition(
         image,
         image.topic(&request.topic).ok_or_else(unknown)?.id,
         request.partition,
     )?;
     let running = topic.reassignments.get(&request.partition);
-    let origin = running.map_or(&partition.replicas, |running| &running.origin).clone();
+    let origin = running
+        .map_or(&partition.replicas, |running| &running.origin)
+        .clone();
     let target = match &request.replicas {
         None => running.ok_or(ControllerError::NotMoving)?.origin.clone(),
         Some(target) if running.is_none() && **target == *origin => return Ok(Vec::new()),
@@ -58,9 +62,19 @@ pub(super) fn reassign(
     };
 
     let reassignment = Reassignment { origin, target };
-    let action = if request.replicas.is_none() { MoveAction::Cancel } else { MoveAction::Start };
-    let mut records =
-        apply_reassignment(view, topic, request.partition, partition, reassignment, action)?;
+    let action = if request.replicas.is_none() {
+        MoveAction::Cancel
+    } else {
+        MoveAction::Start
+    };
+    let mut records = apply_reassignment(
+        view,
+        topic,
+        request.partition,
+        partition,
+        reassignment,
+        action,
+    )?;
 
     // An operator's assignment fixes the replication factor and makes the placement manual.
     // Otherwise the controller would undo what the operator chose.
@@ -68,7 +82,10 @@ pub(super) fn reassign(
         records.push(MetadataRecord::FixedFactor { topic: topic.id });
     }
     if request.replicas.is_some() {
-        records.extend(crate::decide::balancing::set_placement_mode(topic, PlacementMode::Manual));
+        records.extend(crate::decide::balancing::set_placement_mode(
+            topic,
+            PlacementMode::Manual,
+        ));
     }
     Ok(records)
 }
@@ -84,9 +101,16 @@ pub(super) fn apply_reassignment(
 ) -> Result<Vec<MetadataRecord>, ControllerError> {
     let is_cancel = action == MoveAction::Cancel;
     let mut next = partition.clone();
-    let adding_replicas =
-        reassignment.target.iter().filter(|node| !partition.replicas.contains(node));
-    next.replicas = partition.replicas.iter().chain(adding_replicas).copied().collect();
+    let adding_replicas = reassignment
+        .target
+        .iter()
+        .filter(|node| !partition.replicas.contains(node));
+    next.replicas = partition
+        .replicas
+        .iter()
+        .chain(adding_replicas)
+        .copied()
+        .collect();
     next.partition_epoch += 1;
 
     // Without a leader, every old replica may be needed for an unclean election.
@@ -125,17 +149,29 @@ pub(super) fn try_complete_reassignment(
     let is_in_sync = |node: &NodeId| partition.isr.contains(node);
     let new_isr: NodeList = target.iter().copied().filter(is_in_sync).collect();
     let origin_in_sync = origin.iter().copied().filter(is_in_sync).count();
-    let min_in_sync = origin_in_sync.max(2).min(partition.isr.len()).min(target.len()).max(1);
+    let min_in_sync = origin_in_sync
+        .max(2)
+        .min(partition.isr.len())
+        .min(target.len())
+        .max(1);
     if new_isr.len() < min_in_sync
-        || !target.iter().all(|node| origin.contains(node) || is_in_sync(node))
+        || !target
+            .iter()
+            .all(|node| origin.contains(node) || is_in_sync(node))
     {
         return false;
     }
 
     // A node that was removed from the cluster stays eligible, but its copy is gone.
-    let complete_replicas =
-        Vec::from_iter(partition.isr_and_elr().filter(|node| image.broker(*node).is_some()));
-    let complete_in_target = complete_replicas.iter().filter(|node| target.contains(node)).count();
+    let complete_replicas = Vec::from_iter(
+        partition
+            .isr_and_elr()
+            .filter(|node| image.broker(*node).is_some()),
+    );
+    let complete_in_target = complete_replicas
+        .iter()
+        .filter(|node| target.contains(node))
+        .count();
     if complete_in_target < complete_replicas.len().min(target.len()).min(2) {
         return false;
     }
@@ -175,7 +211,10 @@ pub(super) fn change_directory(
     }
 
     if !next.replicas.contains(&node)
-        || image.directories(node).iter().all(|listed| listed.id != directory)
+        || image
+            .directories(node)
+            .iter()
+            .all(|listed| listed.id != directory)
     {
         let reason = format!("Broker {node} does not have this replica or this log directory.");
         return Err(ControllerError::InvalidRequest { reason });
@@ -188,6 +227,11 @@ pub(super) fn change_directory(
     next.partition_epoch += 1;
     Ok(vec![
         MetadataRecord::partition_change(topic, partition, next),
-        MetadataRecord::PartitionDirectory { topic, partition, node, directory },
+        MetadataRecord::PartitionDirectory {
+            topic,
+            partition,
+            node,
+            directory,
+        },
     ])
 }

@@ -28,13 +28,22 @@ pub(super) fn alter_isr(
     let current = partition.leader_epoch.0;
     let requested_epoch = change.leader_epoch;
     if requested_epoch < current {
-        return Err(ControllerError::FencedLeaderEpoch { given: requested_epoch, current });
+        return Err(ControllerError::FencedLeaderEpoch {
+            given: requested_epoch,
+            current,
+        });
     }
     if requested_epoch > current {
-        return Err(ControllerError::UnknownLeaderEpoch { given: requested_epoch, current });
+        return Err(ControllerError::UnknownLeaderEpoch {
+            given: requested_epoch,
+            current,
+        });
     }
     if partition.leader != Some(node) {
-        return Err(ControllerError::NotLeader { node, leader: partition.leader });
+        return Err(ControllerError::NotLeader {
+            node,
+            leader: partition.leader,
+        });
     }
 
     if change.partition_epoch != partition.partition_epoch {
@@ -52,25 +61,39 @@ pub(super) fn alter_isr(
 
     for (index, (member, epoch)) in change.isr.iter().enumerate() {
         if !partition.replicas.contains(member)
-            || change.isr.iter().skip(index + 1).any(|(other, _)| other == member)
+            || change
+                .isr
+                .iter()
+                .skip(index + 1)
+                .any(|(other, _)| other == member)
         {
             return Err(ControllerError::InvalidRequest {
                 reason: format!("In-sync replica {member} is no replica or is listed twice."),
             });
         }
-        if image.broker(*member).is_none_or(|broker| broker.fenced || broker.epoch != *epoch) {
+        if image
+            .broker(*member)
+            .is_none_or(|broker| broker.fenced || broker.epoch != *epoch)
+        {
             return Err(ControllerError::IneligibleReplica { node: *member });
         }
     }
 
-    if partition.isr.iter().eq(change.isr.iter().map(|(member, _)| member)) {
+    if partition
+        .isr
+        .iter()
+        .eq(change.isr.iter().map(|(member, _)| member))
+    {
         return Ok((Vec::new(), partition.clone()));
     }
 
     let mut next = partition.clone();
     next.isr = change.isr.iter().map(|(member, _)| *member).collect();
     next.partition_epoch += 1;
-    Ok((view.change_partition(topic, change.partition, next.clone(), None), next))
+    Ok((
+        view.change_partition(topic, change.partition, next.clone(), None),
+        next,
+    ))
 }
 
 /// The record that raises the partition epoch after an `AlterPartition` request was rejected because `member` is fenced. The leader stops waiting for that member, so a delayed copy of the request must not succeed once the member is back.
@@ -81,10 +104,19 @@ pub(super) fn invalidate_isr_change(
     change: &IsrChange,
     member: NodeId,
 ) -> Option<MetadataRecord> {
-    image.broker(member).filter(|broker| change.isr.contains(&(member, broker.epoch)))?;
-    let mut next = find_partition(image, change.topic, change.partition).ok()?.1.clone();
+    image
+        .broker(member)
+        .filter(|broker| change.isr.contains(&(member, broker.epoch)))?;
+    let mut next = find_partition(image, change.topic, change.partition)
+        .ok()?
+        .1
+        .clone();
     next.partition_epoch += 1;
-    Some(MetadataRecord::partition_change(change.topic, change.partition, next))
+    Some(MetadataRecord::partition_change(
+        change.topic,
+        change.partition,
+        next,
+    ))
 }
 
 /// What has become of a replica's records, from no loss to the loss of all.
@@ -116,12 +148,20 @@ pub(super) struct BrokerChange<'a> {
 impl BrokerChange<'_> {
     /// The broker is fenced, and has all its records.
     pub(super) fn fenced(node: NodeId) -> BrokerChange<'static> {
-        BrokerChange { node, is_alive: false, data_loss: &|_, _| DataLoss::None }
+        BrokerChange {
+            node,
+            is_alive: false,
+            data_loss: &|_, _| DataLoss::None,
+        }
     }
 
     /// The broker is unfenced, and has all its records.
     pub(super) fn unfenced(node: NodeId) -> BrokerChange<'static> {
-        BrokerChange { node, is_alive: true, data_loss: &|_, _| DataLoss::None }
+        BrokerChange {
+            node,
+            is_alive: true,
+            data_loss: &|_, _| DataLoss::None,
+        }
     }
 }
 
@@ -175,10 +215,17 @@ pub(super) fn apply_broker_change(
 
     let mut next = partition.clone();
     if is_lost || (!broker_change.is_alive && partition.isr.len() > 1) {
-        next.isr = next.isr.iter().copied().filter(|member| *member != node).collect();
+        next.isr = next
+            .isr
+            .iter()
+            .copied()
+            .filter(|member| *member != node)
+            .collect();
     }
 
-    if partition.leader.is_none_or(|leader| leader == node && (is_lost || !broker_change.is_alive))
+    if partition
+        .leader
+        .is_none_or(|leader| leader == node && (is_lost || !broker_change.is_alive))
     {
         if is_lost {
             next.election_state.eligible = next
@@ -190,7 +237,11 @@ pub(super) fn apply_broker_change(
                 .collect();
         }
         let may_lead = |member| {
-            if member == node { broker_change.is_alive } else { view.image.is_alive(member) }
+            if member == node {
+                broker_change.is_alive
+            } else {
+                view.image.is_alive(member)
+            }
         };
         elect_leader(&mut next, may_lead);
     }
@@ -199,14 +250,19 @@ pub(super) fn apply_broker_change(
         // The only replica goes on with the records it has. Consumers with a stored offset have to learn of that.
         let leader = next.leader;
         set_leader(&mut next, leader);
-        next.election_state =
-            next.election_state.after_unclean_election(next.leader_epoch, Offset::ZERO);
+        next.election_state = next
+            .election_state
+            .after_unclean_election(next.leader_epoch, Offset::ZERO);
     }
 
     if is_last_complete && matches!(data_loss, DataLoss::Unsynced) {
         // The loss is noted for the epoch of the partition's next leader.
         let is_elected = next.leader.is_some() && next.leader_epoch > partition.leader_epoch;
-        let loss_epoch = if is_elected { next.leader_epoch.0 } else { next.leader_epoch.0 + 1 };
+        let loss_epoch = if is_elected {
+            next.leader_epoch.0
+        } else {
+            next.leader_epoch.0 + 1
+        };
         next.election_state.losses = next.election_state.losses.with_loss(loss_epoch);
         if !is_elected && let leader @ Some(_) = next.leader {
             set_leader(&mut next, leader);
@@ -228,8 +284,13 @@ pub(super) fn apply_broker_change(
 /// Elects a new leader: the first live in-sync replica in replica order, else the first live eligible leader replica (ELR). Elects none while the replicas' logs have to be compared after a crash.
 pub(super) fn elect_leader(partition: &mut PartitionImage, may_lead: impl Fn(NodeId) -> bool) {
     let may_elect = !partition.election_state.needs_log_comparison;
-    let candidates =
-        || partition.replicas.iter().copied().filter(|node| may_elect && may_lead(*node));
+    let candidates = || {
+        partition
+            .replicas
+            .iter()
+            .copied()
+            .filter(|node| may_elect && may_lead(*node))
+    };
     let leader = candidates()
         .find(|node| partition.isr.contains(node))
         .or_else(|| candidates().find(|node| partition.election_state.eligible.contains(node)));

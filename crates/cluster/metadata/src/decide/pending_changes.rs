@@ -28,14 +28,18 @@ impl PendingChanges {
 
     /// The working image, after replaying the records that it does not contain yet.
     pub(super) fn image(&mut self) -> &Image {
-        self.image.apply_in_place(self.records.get(self.replayed_count..).unwrap_or_default());
+        self.image
+            .apply_in_place(self.records.get(self.replayed_count..).unwrap_or_default());
         self.replayed_count = self.records.len();
         &self.image
     }
 
     pub(super) fn context(&mut self) -> DecisionContext<'_> {
         self.image();
-        DecisionContext { image: &self.image, defaults: &self.defaults }
+        DecisionContext {
+            image: &self.image,
+            defaults: &self.defaults,
+        }
     }
 
     /// Decides each item against the image that the previous items left.

@@ -36,12 +36,18 @@ pub(super) fn reserve_stop(
         .into_iter()
         .find(|other| !known_stopping.contains(other))
     {
-        Some(other) => Err(invalid_request(format!("Node {other} has just begun to stop."))),
+        Some(other) => Err(invalid_request(format!(
+            "Node {other} has just begun to stop."
+        ))),
         None => {
             // The reservation ends early when the node is back, because it then has a new node epoch.
             let epoch = image.node_epoch(node);
             let until_ms = now_ms + STOP_RESERVED_MS;
-            Ok(MetadataRecord::StopReserved { node, epoch, until_ms })
+            Ok(MetadataRecord::StopReserved {
+                node,
+                epoch,
+                until_ms,
+            })
         }
     }
 }
@@ -61,16 +67,25 @@ pub(super) fn decide_placement_command(
             draft.context().move_leaders_from(*node)
         }
         PlacementCommand::Demote(node, symptom) => {
-            image.broker(*node).ok_or(ControllerError::UnknownBroker { node: *node })?;
-            draft.append(vec![MetadataRecord::Demotion { node: *node, symptom: *symptom }]);
+            image
+                .broker(*node)
+                .ok_or(ControllerError::UnknownBroker { node: *node })?;
+            draft.append(vec![MetadataRecord::Demotion {
+                node: *node,
+                symptom: *symptom,
+            }]);
             draft.context().move_leaders_from(*node)
         }
         PlacementCommand::SetReplicationFactor(name, factor) => {
             set_replication_factor(view, name, *factor)?
         }
-        PlacementCommand::Pause(is_paused) => {
-            set_balancer_state(image, BalancerState { is_paused: *is_paused, ..balancer })
-        }
+        PlacementCommand::Pause(is_paused) => set_balancer_state(
+            image,
+            BalancerState {
+                is_paused: *is_paused,
+                ..balancer
+            },
+        ),
         PlacementCommand::StartRebalance(trigger) => start_rebalance(view, *trigger),
         PlacementCommand::EndRebalance => {
             let is_off = balancer.rebalance == Some(RebalanceTrigger::Automatic)
@@ -78,7 +93,13 @@ pub(super) fn decide_placement_command(
             // A rebalance ends only once the controller has no leaders left to spread.
             let is_over = is_off || reconcile::reconcile_partitions(view).is_empty();
             let trigger = if is_over { None } else { balancer.rebalance };
-            set_balancer_state(image, BalancerState { rebalance: trigger, ..balancer })
+            set_balancer_state(
+                image,
+                BalancerState {
+                    rebalance: trigger,
+                    ..balancer
+                },
+            )
         }
         PlacementCommand::Move(moves) => {
             // An outdated move is left out. The next plan takes the reason into account.
@@ -134,7 +155,11 @@ fn min_isr_with_node_count(
     defaults.min_isr_for_replica_count(
         image,
         topic,
-        if topic.has_fixed_replication_factor { factor } else { factor.min(node_count) },
+        if topic.has_fixed_replication_factor {
+            factor
+        } else {
+            factor.min(node_count)
+        },
     )
 }
 
@@ -144,7 +169,9 @@ fn set_service_state(
     node: NodeId,
     state: ServiceState,
 ) -> Result<Vec<MetadataRecord>, ControllerError> {
-    image.broker(node).ok_or(ControllerError::UnknownBroker { node })?;
+    image
+        .broker(node)
+        .ok_or(ControllerError::UnknownBroker { node })?;
     let old_state = image.service_state(node);
     if old_state == state {
         return Ok(Vec::new());
@@ -156,9 +183,13 @@ fn set_service_state(
     }
 
     if state == ServiceState::Leaving {
-        let remaining_count = remaining_nodes(image).filter(|other| *other != node).count();
+        let remaining_count = remaining_nodes(image)
+            .filter(|other| *other != node)
+            .count();
         if remaining_count == 0 {
-            return Err(invalid_request(format!("Node {node} is the last node that stays.")));
+            return Err(invalid_request(format!(
+                "Node {node} is the last node that stays."
+            )));
         }
 
         let would_lack_replicas = |&(topic, partition_index, _): &(&TopicImage, i32, _)| {
@@ -174,7 +205,10 @@ fn set_service_state(
         }
     }
 
-    let mut records = vec![MetadataRecord::Service { node, service: state }];
+    let mut records = vec![MetadataRecord::Service {
+        node,
+        service: state,
+    }];
     // Its replicas may have moved away already, so rebalance.
     if old_state == ServiceState::Leaving {
         records.extend(start_rebalance(view, RebalanceTrigger::Requested));
@@ -195,7 +229,9 @@ pub fn may_leave(image: &Image, defaults: &ControllerDefaults, node: NodeId) -> 
                 .iter()
                 .filter(|other| partition.isr.contains(other) && image.is_alive(**other));
             !topic.reassignments.contains_key(&partition_index)
-                && remaining.iter().all(|other| partition.replicas.contains(other))
+                && remaining
+                    .iter()
+                    .all(|other| partition.replicas.contains(other))
                 && in_sync.count()
                     >= min_isr_with_node_count(view, topic, partition_index, remaining.len())
                         .max(remaining.len().min(2))
@@ -211,8 +247,11 @@ fn set_replication_factor(
     name: &str,
     factor: u16,
 ) -> Result<Vec<MetadataRecord>, ControllerError> {
-    let topic =
-        image.topic(name).ok_or_else(|| ControllerError::UnknownTopic { name: name.to_owned() })?;
+    let topic = image
+        .topic(name)
+        .ok_or_else(|| ControllerError::UnknownTopic {
+            name: name.to_owned(),
+        })?;
     let requested = usize::from(factor);
     let node_count = remaining_nodes(image).count();
     let min_isr = defaults.min_isr_for_replica_count(image, topic, requested);
@@ -229,7 +268,10 @@ fn set_replication_factor(
             .then_some(MetadataRecord::FixedFactor { topic: topic.id });
         return Ok(fixed_record
             .into_iter()
-            .chain(set_placement_mode(topic, PlacementMode::ReplicationFactor(factor)))
+            .chain(set_placement_mode(
+                topic,
+                PlacementMode::ReplicationFactor(factor),
+            ))
             .collect());
     };
     Err(ControllerError::InvalidReplicationFactor { reason })
@@ -255,16 +297,24 @@ fn begin_move(
     };
 
     let is_allowed = topic.placement_mode != PlacementMode::Manual
-        || origin.iter().any(|node| image.service_state(*node) == ServiceState::Leaving);
+        || origin
+            .iter()
+            .any(|node| image.service_state(*node) == ServiceState::Leaving);
     if !is_current
         || !is_allowed
         || target.is_empty()
-        || !proposal.adding_replicas().all(|node| image.accepts_replicas(node))
+        || !proposal
+            .adding_replicas()
+            .all(|node| image.accepts_replicas(node))
     {
         return Ok(Vec::new());
     }
 
-    let action = if is_cancel { moves::MoveAction::Cancel } else { moves::MoveAction::Start };
+    let action = if is_cancel {
+        moves::MoveAction::Cancel
+    } else {
+        moves::MoveAction::Start
+    };
     let mut records = moves::apply_reassignment(
         view,
         topic,
@@ -276,8 +326,11 @@ fn begin_move(
 
     for &(node, directory) in &proposal.directories {
         // A replica in its node's first directory needs no record.
-        let is_extra_directory =
-            image.directories(node).iter().skip(1).any(|listed| listed.id == directory);
+        let is_extra_directory = image
+            .directories(node)
+            .iter()
+            .skip(1)
+            .any(|listed| listed.id == directory);
         if is_extra_directory && proposal.adding_replicas().any(|added| added == node) {
             records.push(MetadataRecord::PartitionDirectory {
                 topic: topic.id,

@@ -37,7 +37,10 @@ pub(super) fn change_policy_as(
     // Whether a resource without any ACL is open to all users, as with Kafka's `allow.everyone.if.no.acl.found`.
     let allows_without_acl = administrators.is_some_and(|admins| admins.allows_without_acl);
     let results = draft.decide_each(changes, |image, change| {
-        Ok((policy_change_records(image, change, allows_without_acl, random)?, ()))
+        Ok((
+            policy_change_records(image, change, allows_without_acl, random)?,
+            (),
+        ))
     });
     if let Some(administrators) = administrators
         && let Err(lockout) =
@@ -82,8 +85,15 @@ fn policy_change_records(
     if let PolicyChange::DeleteUser { user, .. } = change {
         records.extend(parameter_removals(image, user));
         records.extend(reassign_routes_of_deleted_user(image, user));
-        let retained_acls = image.policy.acls_surviving_deletion(user, allows_without_acl);
-        records.extend(retained_acls.into_iter().map(PolicyChange::AddAcl).map(policy_record));
+        let retained_acls = image
+            .policy
+            .acls_surviving_deletion(user, allows_without_acl);
+        records.extend(
+            retained_acls
+                .into_iter()
+                .map(PolicyChange::AddAcl)
+                .map(policy_record),
+        );
     }
     Ok(records)
 }
@@ -93,15 +103,19 @@ fn policy_change_records(
 /// These are separate records, because earlier releases keep such tokens when they apply `change`.
 fn renewable_token_removals(image: &Image, change: &PolicyChange) -> Vec<PolicyChange> {
     let is_last_credential = |user: &str, hash: &access::ScramHash| {
-        image.policy.users().get(user).is_some_and(|credentials| credentials.keys().eq([hash]))
+        image
+            .policy
+            .users()
+            .get(user)
+            .is_some_and(|credentials| credentials.keys().eq([hash]))
     };
     let user = match change {
         PolicyChange::EndLogins(user, _) => user,
-        PolicyChange::SetCredential { user, hash, credential: None }
-            if is_last_credential(user, hash) =>
-        {
-            user
-        }
+        PolicyChange::SetCredential {
+            user,
+            hash,
+            credential: None,
+        } if is_last_credential(user, hash) => user,
         _ => return Vec::new(),
     };
 
@@ -110,23 +124,31 @@ fn renewable_token_removals(image: &Image, change: &PolicyChange) -> Vec<PolicyC
     let renewable_tokens = tokens.filter(|token| token.renewers.contains(&principal));
     renewable_tokens
         // An expiry of `None` removes the token.
-        .map(|token| PolicyChange::SetTokenExpiry { id: token.id.clone(), expires_ms: None })
+        .map(|token| PolicyChange::SetTokenExpiry {
+            id: token.id.clone(),
+            expires_ms: None,
+        })
         .collect()
 }
 
 /// Removes a deleted user's AMQP limits and topic permissions.
 fn parameter_removals(image: &Image, user: &str) -> Vec<MetadataRecord> {
     let parameters = image.topology().parameters();
-    let limits = [Limit::UserConnections(user.into()), Limit::UserChannels(user.into())]
-        .into_iter()
-        .filter(|limit| parameters.limit(limit).is_some())
-        .map(|limit| Parameter::Limit(limit, None));
+    let limits = [
+        Limit::UserConnections(user.into()),
+        Limit::UserChannels(user.into()),
+    ]
+    .into_iter()
+    .filter(|limit| parameters.limit(limit).is_some())
+    .map(|limit| Parameter::Limit(limit, None));
     let permissions = parameters
         .topic_permissions()
         .filter(|(subject, _)| *subject.user == *user)
         .map(|(subject, _)| Parameter::TopicPermission(subject.clone(), None));
 
-    let removals = limits.chain(permissions).map(topology::Change::SetParameter);
+    let removals = limits
+        .chain(permissions)
+        .map(topology::Change::SetParameter);
     removals.map(topology_record).collect()
 }
 
@@ -141,7 +163,10 @@ fn reassign_routes_of_deleted_user(image: &Image, user: &str) -> Vec<MetadataRec
         if *author.principal == *principal {
             let mut author: Author = author.clone();
             author.principal = placeholder.as_str().into();
-            records.push(topology_record(topology::Change::SetAuthor(route.clone(), Some(author))));
+            records.push(topology_record(topology::Change::SetAuthor(
+                route.clone(),
+                Some(author),
+            )));
         }
     }
     records

@@ -36,7 +36,10 @@ pub(super) fn reconcile_partitions(
         let spreads_leaders = !topic.has_fixed_replication_factor
             || (is_rebalancing && topic.placement_mode != PlacementMode::Manual);
         if spreads_leaders {
-            topic.partitions.iter().for_each(|partition| topic_loads.add(&partition.replicas));
+            topic
+                .partitions
+                .iter()
+                .for_each(|partition| topic_loads.add(&partition.replicas));
         }
 
         for (partition_index, partition) in (0..).zip(&topic.partitions) {
@@ -64,7 +67,11 @@ pub(super) fn reconcile_partitions(
                     &cluster_loads,
                 )
             {
-                let others = next.replicas.iter().copied().filter(|node| *node != new_preferred);
+                let others = next
+                    .replicas
+                    .iter()
+                    .copied()
+                    .filter(|node| *node != new_preferred);
                 next.replicas = std::iter::once(new_preferred).chain(others).collect();
             }
 
@@ -133,8 +140,16 @@ fn may_lead(image: &Image, partition: &PartitionImage, node: NodeId) -> bool {
 /// The third replica raises the default of `min.insync.replicas` to 2. So a partition gets its third replica only once two are in sync; otherwise it would reject writes meanwhile.
 fn add_replicas(image: &Image, partition: &mut PartitionImage, loads: &BrokerLoads) {
     let is_growing = partition.replicas.len() < REPLICAS_DEFAULT && partition.isr.len() < 2;
-    let desired_count = if is_growing { REPLICAS_DEFAULT - 1 } else { REPLICAS_DEFAULT };
-    if partition.replicas.iter().any(|node| image.broker(*node).is_none()) {
+    let desired_count = if is_growing {
+        REPLICAS_DEFAULT - 1
+    } else {
+        REPLICAS_DEFAULT
+    };
+    if partition
+        .replicas
+        .iter()
+        .any(|node| image.broker(*node).is_none())
+    {
         let isr = &partition.isr;
         let stays = |node: &NodeId| image.broker(*node).is_some() || isr.contains(node);
         partition.replicas = partition.replicas.iter().copied().filter(stays).collect();
@@ -154,15 +169,23 @@ fn add_replicas(image: &Image, partition: &mut PartitionImage, loads: &BrokerLoa
     while partition.replicas.len() < desired_count
         && let Some(new_replica) = best_broker_for_replica(image, &partition.replicas, loads)
     {
-        partition.replicas = partition.replicas.iter().copied().chain([new_replica]).collect();
+        partition.replicas = partition
+            .replicas
+            .iter()
+            .copied()
+            .chain([new_replica])
+            .collect();
     }
 }
 
 /// Replaces the replicas on removed brokers with ones on live brokers, so that a topic keeps the replication factor that an
 /// operator chose.
 fn replace_removed_replicas(image: &Image, partition: &mut PartitionImage, loads: &BrokerLoads) {
-    while let Some(removed) =
-        partition.replicas.iter().copied().find(|node| image.broker(*node).is_none())
+    while let Some(removed) = partition
+        .replicas
+        .iter()
+        .copied()
+        .find(|node| image.broker(*node).is_none())
         && let Some(new_replica) = best_broker_for_replica(image, &partition.replicas, loads)
     {
         let swap = |node: &NodeId| if *node == removed { new_replica } else { *node };
@@ -189,12 +212,18 @@ fn better_preferred_leader(
     }
 
     let others = others.iter().copied().filter(is_fit);
-    let best = others
-        .min_by_key(|node| (topic_loads.leader_count(*node), cluster_loads.leader_count(*node)))?;
-    let topic_gap =
-        topic_loads.leader_count(*preferred).checked_sub(topic_loads.leader_count(best))?;
-    let cluster_gap =
-        cluster_loads.leader_count(*preferred).saturating_sub(cluster_loads.leader_count(best));
+    let best = others.min_by_key(|node| {
+        (
+            topic_loads.leader_count(*node),
+            cluster_loads.leader_count(*node),
+        )
+    })?;
+    let topic_gap = topic_loads
+        .leader_count(*preferred)
+        .checked_sub(topic_loads.leader_count(best))?;
+    let cluster_gap = cluster_loads
+        .leader_count(*preferred)
+        .saturating_sub(cluster_loads.leader_count(best));
 
     // Moving a leader interrupts its clients for a moment. A difference of up to a tenth is not worth that.
     let slack = cluster_loads.leader_count(best) / 10;

@@ -33,13 +33,19 @@ pub(crate) fn recovery_records(
         survivors: survivors.clone(),
     };
     let mut records = vec![
-        MetadataRecord::Identity(Identity { id, recovery: Some(recovery) }),
+        MetadataRecord::Identity(Identity {
+            id,
+            recovery: Some(recovery),
+        }),
         MetadataRecord::ProducerIds {
             next: image.next_producer_id.saturating_add(PRODUCER_IDS_SKIPPED),
         },
     ];
 
-    let view = DecisionContext { image, defaults: &ControllerDefaults::default() };
+    let view = DecisionContext {
+        image,
+        defaults: &ControllerDefaults::default(),
+    };
     let survives = |node: &NodeId| survivors.contains(node);
     for topic in image.topics_by_id() {
         for (partition_index, partition) in (0..).zip(&topic.partitions) {
@@ -48,8 +54,9 @@ pub(crate) fn recovery_records(
             next.isr = NodeList::default();
             next.leader_epoch = LeaderEpoch(next.leader_epoch.0.saturating_add(EPOCHS_SKIPPED));
             // The end of the next leader's log is unknown, so `Offset::MAX` leaves the replicated offset as it is.
-            next.election_state =
-                next.election_state.after_unclean_election(next.leader_epoch, Offset::MAX);
+            next.election_state = next
+                .election_state
+                .after_unclean_election(next.leader_epoch, Offset::MAX);
             next.election_state.needs_log_comparison = true;
             if !topic.has_fixed_replication_factor && next.replicas.iter().any(survives) {
                 next.replicas = next.replicas.iter().copied().filter(survives).collect();
@@ -57,15 +64,25 @@ pub(crate) fn recovery_records(
             records.extend(view.change_partition(topic, partition_index, next, None));
         }
         // A move to a lost node would never end. The partition keeps the replicas of both lists.
-        records.extend(topic.reassignments.keys().map(|&partition| MetadataRecord::Reassignment {
-            topic: topic.id,
-            partition,
-            reassignment: None,
-        }));
+        records.extend(
+            topic
+                .reassignments
+                .keys()
+                .map(|&partition| MetadataRecord::Reassignment {
+                    topic: topic.id,
+                    partition,
+                    reassignment: None,
+                }),
+        );
     }
 
-    records.extend(crate::shared_settings::preserve_shared_settings(image, survives));
-    let lost_nodes = image.brokers().map(|broker| broker.id).filter(|node| !survives(node));
+    records.extend(crate::shared_settings::preserve_shared_settings(
+        image, survives,
+    ));
+    let lost_nodes = image
+        .brokers()
+        .map(|broker| broker.id)
+        .filter(|node| !survives(node));
     for node in lost_nodes {
         records.push(MetadataRecord::UnregisterBroker { node });
         records.push(super::brokers::end_node_epoch(image, node));

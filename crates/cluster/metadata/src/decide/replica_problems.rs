@@ -30,7 +30,10 @@ pub(super) fn handle_problem_report(
             Vec::new()
         }
         ReplicaProblem::UnwritableDirectories(directories) => {
-            draft.append(vec![MetadataRecord::Ailing { node, directories: directories.clone() }]);
+            draft.append(vec![MetadataRecord::Ailing {
+                node,
+                directories: directories.clone(),
+            }]);
             draft.context().move_leaders_from(node)
         }
         ReplicaProblem::Unrepaired(replicas)
@@ -39,7 +42,10 @@ pub(super) fn handle_problem_report(
             Vec::new()
         }
         ReplicaProblem::Unrepaired(replicas) => {
-            draft.append(vec![MetadataRecord::Damaged { node, replicas: replicas.clone() }]);
+            draft.append(vec![MetadataRecord::Damaged {
+                node,
+                replicas: replicas.clone(),
+            }]);
             draft.context().move_leaders_from(node)
         }
         ReplicaProblem::Stuck(partitions) => {
@@ -48,16 +54,29 @@ pub(super) fn handle_problem_report(
             });
             Vec::new()
         }
-        ReplicaProblem::Damaged { topic, partition, intact: (intact_node, epoch) } => {
-            rebuild_replica(draft.context(), node, *topic, *partition, *intact_node, *epoch)?
-        }
+        ReplicaProblem::Damaged {
+            topic,
+            partition,
+            intact: (intact_node, epoch),
+        } => rebuild_replica(
+            draft.context(),
+            node,
+            *topic,
+            *partition,
+            *intact_node,
+            *epoch,
+        )?,
     };
     draft.append(records);
     Ok(())
 }
 
 fn without(nodes: &NodeList, node: NodeId) -> NodeList {
-    nodes.iter().copied().filter(|other| *other != node).collect()
+    nodes
+        .iter()
+        .copied()
+        .filter(|other| *other != node)
+        .collect()
 }
 
 /// Takes a follower out of the ISR, if the others can commit without it.
@@ -71,7 +90,10 @@ fn remove_from_isr(
     next.isr = without(&partition.isr, node);
     let is_follower = partition.leader.is_some_and(|leader| leader != node);
     if !is_follower
-        || next.isr.len() < view.defaults.min_in_sync(view.image, topic, target.partition)
+        || next.isr.len()
+            < view
+                .defaults
+                .min_in_sync(view.image, topic, target.partition)
     {
         return Ok(Vec::new());
     }
@@ -95,8 +117,10 @@ fn rebuild_replica(
     next.replicas = without(&partition.replicas, node);
     next.isr = without(&partition.isr, node);
 
-    let min_isr =
-        view.defaults.min_in_sync(view.image, topic, partition_index).min(next.replicas.len());
+    let min_isr = view
+        .defaults
+        .min_in_sync(view.image, topic, partition_index)
+        .min(next.replicas.len());
     // An eligible replica has all committed records too, although it is outside the ISR.
     let is_complete = partition.isr_and_elr().any(|other| other == node);
     let has_enough = next.isr.len() >= min_isr || !is_complete;
@@ -115,8 +139,10 @@ fn rebuild_replica(
 
     // A new epoch, so that what the replica has fetched before does not count.
     set_leader(&mut next, Some(intact_node));
-    let reassignment =
-        Reassignment { origin: partition.replicas.clone(), target: partition.replicas.clone() };
+    let reassignment = Reassignment {
+        origin: partition.replicas.clone(),
+        target: partition.replicas.clone(),
+    };
     let mut records = view.change_partition(topic, partition_index, next, Some(node));
     records.push(MetadataRecord::Reassignment {
         topic: id,

@@ -62,7 +62,9 @@ pub(super) fn accept_backup_chunk(
     chunk: &[MetadataRecord],
 ) -> Result<Vec<MetadataRecord>, ControllerError> {
     if image.next_producer_id > 0 || image.brokers().count() != 1 {
-        return Err(invalid_request("Only a new cluster takes a backup.".to_owned()));
+        return Err(invalid_request(
+            "Only a new cluster takes a backup.".to_owned(),
+        ));
     }
     image
         .try_apply(chunk)
@@ -75,8 +77,9 @@ fn rewrite_for_single_node(
     node: NodeId,
     backup: &[MetadataRecord],
 ) -> Result<Vec<Vec<MetadataRecord>>, ControllerError> {
-    let (backup_image, _) =
-        Image::default().try_apply(backup).map_err(|error| invalid_request(error.to_string()))?;
+    let (backup_image, _) = Image::default()
+        .try_apply(backup)
+        .map_err(|error| invalid_request(error.to_string()))?;
     let mut groups = Vec::new();
     for topic in backup_image.topics() {
         let mut records = vec![MetadataRecord::Topic {
@@ -89,8 +92,9 @@ fn rewrite_for_single_node(
             // The original cluster may have been recovered since the backup, and each recovery skips `EPOCHS_SKIPPED` epochs.
             let leader_epoch =
                 LeaderEpoch(partition.leader_epoch.0.saturating_add(10 * EPOCHS_SKIPPED));
-            let mut safety =
-                partition.election_state.after_unclean_election(leader_epoch, Offset::ZERO);
+            let mut safety = partition
+                .election_state
+                .after_unclean_election(leader_epoch, Offset::ZERO);
             safety.losses = safety.losses.with_loss(leader_epoch.0);
 
             let leader = Some(node);
@@ -106,7 +110,11 @@ fn rewrite_for_single_node(
                 remote: None,
                 mirror: None,
             };
-            records.push(MetadataRecord::partition(topic.id, partition_index, &restored));
+            records.push(MetadataRecord::partition(
+                topic.id,
+                partition_index,
+                &restored,
+            ));
             records.extend(restored.election_state.change_records(
                 &ElectionState::default(),
                 topic.id,
@@ -119,29 +127,40 @@ fn rewrite_for_single_node(
         groups.push(records);
     }
 
-    let other_records = backup_image.to_records().into_iter().filter(|record| match record {
-        MetadataRecord::SetConfig { resource, .. } => {
-            !matches!(resource, ConfigResource::Broker(_))
-        }
-        MetadataRecord::Feature { .. }
-        | MetadataRecord::AgreedSettings(_)
-        | MetadataRecord::Policy(_)
-        | MetadataRecord::DeletedName(_)
-        | MetadataRecord::OffsetsReused { .. }
-        | MetadataRecord::Topology(_)
-        | MetadataRecord::Catalog(_)
-        | MetadataRecord::Mirror { .. }
-        | MetadataRecord::Declaration { .. } => true,
-        _ => false,
-    });
+    let other_records = backup_image
+        .to_records()
+        .into_iter()
+        .filter(|record| match record {
+            MetadataRecord::SetConfig { resource, .. } => {
+                !matches!(resource, ConfigResource::Broker(_))
+            }
+            MetadataRecord::Feature { .. }
+            | MetadataRecord::AgreedSettings(_)
+            | MetadataRecord::Policy(_)
+            | MetadataRecord::DeletedName(_)
+            | MetadataRecord::OffsetsReused { .. }
+            | MetadataRecord::Topology(_)
+            | MetadataRecord::Catalog(_)
+            | MetadataRecord::Mirror { .. }
+            | MetadataRecord::Declaration { .. } => true,
+            _ => false,
+        });
     if was_secured(&backup_image) {
-        groups.push(vec![MetadataRecord::Policy(Box::new(access::PolicyChange::MarkSecured))]);
+        groups.push(vec![MetadataRecord::Policy(Box::new(
+            access::PolicyChange::MarkSecured,
+        ))]);
     }
 
-    let next = backup_image.next_producer_id.saturating_add(PRODUCER_IDS_SKIPPED);
+    let next = backup_image
+        .next_producer_id
+        .saturating_add(PRODUCER_IDS_SKIPPED);
     let final_records = crate::shared_settings::preserve_shared_settings(&backup_image, |_| false)
         .into_iter()
         .chain([MetadataRecord::ProducerIds { next }]);
-    groups.extend(other_records.chain(final_records).map(|record| vec![record]));
+    groups.extend(
+        other_records
+            .chain(final_records)
+            .map(|record| vec![record]),
+    );
     Ok(groups)
 }

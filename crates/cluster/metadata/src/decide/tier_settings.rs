@@ -36,7 +36,9 @@ pub(super) fn check_tiering_config(
         }
         _ => return Ok(()),
     };
-    Err(ControllerError::InvalidConfig { reason: reason.to_owned() })
+    Err(ControllerError::InvalidConfig {
+        reason: reason.to_owned(),
+    })
 }
 
 /// The records that mark a topic's objects in tiered storage for deletion, if the configs `after` switch its tiering off. Later uploads belong to the next generation of objects.
@@ -45,17 +47,28 @@ pub(super) fn disable_tiering_records(
     resource: &ConfigResource,
     after: &Overrides,
 ) -> Vec<MetadataRecord> {
-    let ConfigResource::Topic(name) = resource else { return Vec::new() };
+    let ConfigResource::Topic(name) = resource else {
+        return Vec::new();
+    };
     let Some(topic) = image
         .topic(name)
         .filter(|topic| image.is_tiered(topic) && !is_on(after, TIERING_ENABLE_KEY))
     else {
         return Vec::new();
     };
-    let generation = TierGeneration { topic: topic.id, number: topic.tier_generation };
+    let generation = TierGeneration {
+        topic: topic.id,
+        number: topic.tier_generation,
+    };
     vec![
         // `has_objects` says that the old generation's objects are not deleted yet.
-        MetadataRecord::Discarded { generation, has_objects: true },
-        MetadataRecord::Generation(TierGeneration { number: generation.number + 1, ..generation }),
+        MetadataRecord::Discarded {
+            generation,
+            has_objects: true,
+        },
+        MetadataRecord::Generation(TierGeneration {
+            number: generation.number + 1,
+            ..generation
+        }),
     ]
 }

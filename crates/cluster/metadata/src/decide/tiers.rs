@@ -26,13 +26,16 @@ pub(super) fn decide_tier_operation(
     };
     Ok(Vec::from_iter(match operation {
         // The first node to claim a key prefix in the bucket sets it for the cluster.
-        TierOperation::ClaimPrefix(id) => {
-            view.image.bucket_prefix.is_none().then_some(MetadataRecord::BucketFolder(*id))
-        }
+        TierOperation::ClaimPrefix(id) => view
+            .image
+            .bucket_prefix
+            .is_none()
+            .then_some(MetadataRecord::BucketFolder(*id)),
         TierOperation::BackedUp(time_ms) => Some(MetadataRecord::BackedUp(*time_ms)),
-        TierOperation::ForgetGeneration(generation) => {
-            Some(MetadataRecord::Discarded { generation: *generation, has_objects: false })
-        }
+        TierOperation::ForgetGeneration(generation) => Some(MetadataRecord::Discarded {
+            generation: *generation,
+            has_objects: false,
+        }),
         TierOperation::Trim(target, new_start) => {
             let (_, current) = find_tiered_partition(view, *target)?;
             // A partition that has uploaded nothing gets an empty range with the first revision.
@@ -42,7 +45,12 @@ pub(super) fn decide_tier_operation(
             );
             (current != Some(&trimmed)).then(|| record(target, trimmed))
         }
-        TierOperation::Commit { partition: target, generation, previous_revision, remote } => {
+        TierOperation::Commit {
+            partition: target,
+            generation,
+            previous_revision,
+            remote,
+        } => {
             let (topic, current) = find_tiered_partition(view, *target)?;
             let is_forward = current
                 .is_none_or(|range| remote.end >= range.end && remote.revision >= range.revision);
@@ -56,7 +64,10 @@ pub(super) fn decide_tier_operation(
                 ));
             }
             // A trim that came between stays in force.
-            Some(record(target, remote.trimmed(Offset(current.map_or(0, |range| range.start)))))
+            Some(record(
+                target,
+                remote.trimmed(Offset(current.map_or(0, |range| range.start))),
+            ))
         }
     }))
 }

@@ -46,7 +46,9 @@ pub(super) fn create_topics(
         reject_duplicate(&duplicates, &topic.name)?;
         check_topic_name(&topic.name)?;
         if image.topic(&topic.name).is_some() {
-            return Err(ControllerError::TopicExists { name: topic.name.clone() });
+            return Err(ControllerError::TopicExists {
+                name: topic.name.clone(),
+            });
         }
 
         // Groups may differ only in `.` and `_`, and each needs a topic for its dead letters. So may queues.
@@ -60,7 +62,10 @@ pub(super) fn create_topics(
         {
             return Err(ControllerError::InvalidTopicName {
                 name: topic.name.clone(),
-                reason: format!("Topic '{}' collides with existing topic: {other}", topic.name),
+                reason: format!(
+                    "Topic '{}' collides with existing topic: {other}",
+                    topic.name
+                ),
             });
         }
 
@@ -72,7 +77,10 @@ pub(super) fn create_topics(
             &topic.configs,
         )?;
         let replicas = match &topic.placement {
-            Placement::Spread { partitions, replication_factor } => {
+            Placement::Spread {
+                partitions,
+                replication_factor,
+            } => {
                 let count = positive_partition_count(*partitions)?;
                 take_from_budget(&mut partitions_left, count)?;
                 let factor = effective_replication_factor(
@@ -111,11 +119,18 @@ pub(super) fn create_topics(
             records.push(MetadataRecord::FixedFactor { topic: id });
         }
         if matches!(topic.placement, Placement::Manual(_)) {
-            records.push(MetadataRecord::Placing { topic: id, placing: PlacementMode::Manual });
+            records.push(MetadataRecord::Placing {
+                topic: id,
+                placing: PlacementMode::Manual,
+            });
         }
 
         add_partitions(&mut records, image, id, 0, replicas);
-        records.extend(initial_config_records(&topic.name, topic.internal, &topic.configs));
+        records.extend(initial_config_records(
+            &topic.name,
+            topic.internal,
+            &topic.configs,
+        ));
         Ok((records, created))
     })
 }
@@ -131,17 +146,24 @@ pub(super) fn initial_config_records(
         internal_topic.apply_defaults(&mut configs);
     }
     let resource = ConfigResource::Topic(name.to_owned());
-    configs.into_iter().map(move |(key, value)| MetadataRecord::SetConfig {
-        resource: resource.clone(),
-        key,
-        value,
-    })
+    configs
+        .into_iter()
+        .map(move |(key, value)| MetadataRecord::SetConfig {
+            resource: resource.clone(),
+            key,
+            value,
+        })
 }
 
 pub(super) fn delete_topic(image: &Image, id: TopicId) -> Decision<String> {
-    let topic = image.topic_by_id(id).ok_or(ControllerError::UnknownTopicId { id })?;
+    let topic = image
+        .topic_by_id(id)
+        .ok_or(ControllerError::UnknownTopicId { id })?;
     internal::check_deletion(image, topic)?;
-    Ok((vec![MetadataRecord::RemoveTopic { id }], topic.name.to_string()))
+    Ok((
+        vec![MetadataRecord::RemoveTopic { id }],
+        topic.name.to_string(),
+    ))
 }
 
 /// Handles `CreatePartitions`, with one result for each topic. A read-only mirrored topic grows only at its mirror's request.
@@ -261,12 +283,19 @@ fn add_partitions(
 
 /// The state of a new partition. Its ISR is the live replicas. The first of them leads, unless it is slower, drained or has a bad disk.
 fn new_partition(image: &Image, replicas: NodeList) -> PartitionImage {
-    let isr: NodeList = replicas.iter().copied().filter(|node| image.is_alive(*node)).collect();
+    let isr: NodeList = replicas
+        .iter()
+        .copied()
+        .filter(|node| image.is_alive(*node))
+        .collect();
     PartitionImage {
         election_state: Default::default(),
         remote: None,
         mirror: None,
-        leader: isr.iter().copied().min_by_key(|node| image.leader_penalty(*node, None)),
+        leader: isr
+            .iter()
+            .copied()
+            .min_by_key(|node| image.leader_penalty(*node, None)),
         leader_epoch: LeaderEpoch::ZERO,
         partition_epoch: 0,
         replicas,
@@ -283,13 +312,18 @@ fn effective_replication_factor(image: &Image, is_fixed: bool, requested: i16) -
         return requested;
     }
 
-    let live_count = image.brokers().filter(|broker| image.accepts_replicas(broker.id)).count();
+    let live_count = image
+        .brokers()
+        .filter(|broker| image.accepts_replicas(broker.id))
+        .count();
     let remaining_count = image
         .brokers()
         .filter(|broker| image.service_state(broker.id) != ServiceState::Leaving)
         .count();
     let capacity = live_count.max(remaining_count.min(REPLICAS_DEFAULT)).max(1);
-    let requested = usize::try_from(requested).unwrap_or(0).max(REPLICAS_DEFAULT);
+    let requested = usize::try_from(requested)
+        .unwrap_or(0)
+        .max(REPLICAS_DEFAULT);
     i16::try_from(requested.min(capacity)).unwrap_or(i16::MAX)
 }
 
@@ -304,12 +338,14 @@ fn positive_partition_count(partitions: i32) -> Result<usize, ControllerError> {
 
 /// Subtracts `count` from the number of partitions that the operation may still create. Fails if too few are `left`.
 fn take_from_budget(left: &mut usize, count: usize) -> Result<(), ControllerError> {
-    *left = left.checked_sub(count).ok_or_else(|| ControllerError::PolicyViolation {
-        reason: format!(
-            "Excessively large number of partitions per request: at most \
+    *left = left
+        .checked_sub(count)
+        .ok_or_else(|| ControllerError::PolicyViolation {
+            reason: format!(
+                "Excessively large number of partitions per request: at most \
              {PARTITIONS_PER_OPERATION_MAX} are created at once."
-        ),
-    })?;
+            ),
+        })?;
     Ok(())
 }
 
@@ -317,8 +353,11 @@ fn take_from_budget(left: &mut usize, count: usize) -> Result<(), ControllerErro
 fn ordered_replica_lists(
     assignments: &BTreeMap<i32, Vec<NodeId>>,
 ) -> Result<Vec<&[NodeId]>, ControllerError> {
-    let reject =
-        |reason: &str| Err(ControllerError::InvalidReplicaAssignment { reason: reason.to_owned() });
+    let reject = |reason: &str| {
+        Err(ControllerError::InvalidReplicaAssignment {
+            reason: reason.to_owned(),
+        })
+    };
     if assignments.is_empty() {
         return reject("The manual partition assignment includes no partitions.");
     }

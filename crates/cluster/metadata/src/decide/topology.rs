@@ -28,7 +28,12 @@ pub(crate) fn decide_topology_request(
         TopologyRequest::DeleteHost(host) => Change::RemoveHost(host),
         TopologyRequest::DeclareExchange(exchange) => Change::AddExchange(exchange),
         TopologyRequest::DeleteExchange { name, .. } => Change::RemoveExchange(name),
-        TopologyRequest::DeclareQueue { declaration, id, topic, may_adopt } => {
+        TopologyRequest::DeclareQueue {
+            declaration,
+            id,
+            topic,
+            may_adopt,
+        } => {
             let (topic, owns_topic) = match image.topic(&topic.name) {
                 None => (
                     create_topic(&topic)
@@ -39,7 +44,10 @@ pub(crate) fn decide_topology_request(
                     // A stream's own retention would delete what the topic was kept for.
                     let is_stream = QueueArguments::read(&declaration)
                         .is_ok_and(|arguments| arguments.is_stream());
-                    (existing.id, topology.queue_starts(existing.id).is_some() && !is_stream)
+                    (
+                        existing.id,
+                        topology.queue_starts(existing.id).is_some() && !is_stream,
+                    )
                 }
                 Some(existing) => {
                     return Err(TopologyError::Forbidden(format!(
@@ -61,24 +69,38 @@ pub(crate) fn decide_topology_request(
         }
         TopologyRequest::DeleteQueue(topic, _) => return Ok(Some(remove_queue(image, topic))),
         TopologyRequest::DeleteUnusedQueue(topic, _, epochs) => {
-            let partitions =
-                image.topic_by_id(topic).into_iter().flat_map(|topic| &topic.partitions);
-            let is_current = partitions.map(|partition| partition.leader_epoch.0).eq(epochs);
+            let partitions = image
+                .topic_by_id(topic)
+                .into_iter()
+                .flat_map(|topic| &topic.partitions);
+            let is_current = partitions
+                .map(|partition| partition.leader_epoch.0)
+                .eq(epochs);
             return Ok(is_current.then(|| remove_queue(image, topic)));
         }
         TopologyRequest::KeepTopic { deletion, .. } => {
             let is_due = decide_topology_request(image, &deletion, create_topic)?.is_some();
-            let Some(topic) = deletion.deleted_queue().filter(|_| is_due) else { return Ok(None) };
+            let Some(topic) = deletion.deleted_queue().filter(|_| is_due) else {
+                return Ok(None);
+            };
             Change::RemoveQueue(topic)
         }
         TopologyRequest::MarkConsumed(topic, _) | TopologyRequest::ClearConsumed(topic, _) => {
-            let Some(queue) = topology.queue_of(topic) else { return Ok(None) };
+            let Some(queue) = topology.queue_of(topic) else {
+                return Ok(None);
+            };
             let was_consumed = matches!(request, TopologyRequest::MarkConsumed(..));
-            Change::SetQueue(Queue { was_consumed, ..(**queue).clone() })
+            Change::SetQueue(Queue {
+                was_consumed,
+                ..(**queue).clone()
+            })
         }
-        TopologyRequest::RetainDeadLetters { topic, partition, end, .. } => {
-            Change::RetainDeadLetters(topic, partition, end)
-        }
+        TopologyRequest::RetainDeadLetters {
+            topic,
+            partition,
+            end,
+            ..
+        } => Change::RetainDeadLetters(topic, partition, end),
         TopologyRequest::Bind(binding) => Change::Bind(binding),
         TopologyRequest::Unbind(binding) => Change::Unbind(binding),
         TopologyRequest::SetPolicy(policy) => Change::SetPolicy(policy),
@@ -95,7 +117,11 @@ pub(crate) fn decide_topology_request(
 
 /// The record that removes the queue on a topic, and the topic too if the queue owns it.
 fn remove_queue(image: &Image, topic: TopicId) -> MetadataRecord {
-    if image.topology().queue_of(topic).is_some_and(|queue| queue.owns_topic) {
+    if image
+        .topology()
+        .queue_of(topic)
+        .is_some_and(|queue| queue.owns_topic)
+    {
         MetadataRecord::RemoveTopic { id: topic }
     } else {
         MetadataRecord::Topology(Box::new(Change::RemoveQueue(topic)))
@@ -113,34 +139,47 @@ pub(crate) fn topic_handover_records(
     const RETENTION_KEYS: [&str; 2] = ["retention.ms", "retention.bytes"];
     const UNLIMITED: &str = "-1";
 
-    let Some(MetadataRecord::Topology(change)) = decided else { return Vec::new() };
+    let Some(MetadataRecord::Topology(change)) = decided else {
+        return Vec::new();
+    };
     let (topic, end_offsets) = match (request, &**change) {
-        (TopologyRequest::KeepTopic { ends: end_offsets, .. }, Change::RemoveQueue(topic)) => {
-            (*topic, Some(end_offsets))
-        }
+        (
+            TopologyRequest::KeepTopic {
+                ends: end_offsets, ..
+            },
+            Change::RemoveQueue(topic),
+        ) => (*topic, Some(end_offsets)),
         (TopologyRequest::DeclareQueue { .. }, Change::SetQueue(queue)) if queue.owns_topic => {
             (queue.topic, None)
         }
         _ => return Vec::new(),
     };
     // The topic of any other new queue is not in the image yet.
-    let Some(existing) = image.topic_by_id(topic) else { return Vec::new() };
+    let Some(existing) = image.topic_by_id(topic) else {
+        return Vec::new();
+    };
     let resource = ConfigResource::Topic(existing.name.to_string());
 
     let settings = RETENTION_KEYS.into_iter().filter_map(|key| {
-        let value = image.config(&resource).and_then(|overrides| overrides.get(key));
+        let value = image
+            .config(&resource)
+            .and_then(|overrides| overrides.get(key));
         let resource = resource.clone();
         let key = key.to_owned();
         match (end_offsets, value.map(|value| &**value)) {
             (Some(_), Some(UNLIMITED)) => Some(MetadataRecord::RemoveConfig { resource, key }),
-            (None, None) => {
-                Some(MetadataRecord::SetConfig { resource, key, value: UNLIMITED.to_owned() })
-            }
+            (None, None) => Some(MetadataRecord::SetConfig {
+                resource,
+                key,
+                value: UNLIMITED.to_owned(),
+            }),
             _ => None,
         }
     });
     let starts = end_offsets.map(|end_offsets| Change::SetQueueStarts(topic, end_offsets.clone()));
-    settings.chain(starts.map(|change| MetadataRecord::Topology(Box::new(change)))).collect()
+    settings
+        .chain(starts.map(|change| MetadataRecord::Topology(Box::new(change))))
+        .collect()
 }
 
 /// The record that names the user who set up an AMQP route (a binding, dead-letter or alternate exchange), whose deny ACLs then apply to it.
@@ -177,9 +216,18 @@ pub(crate) fn dead_letter_retention_records(
     // Adding the metadata version makes the value differ for each policy change.
     let provisional_end = PROVISIONAL_END_MIN.saturating_add_unsigned(image.version());
     let mut records = Vec::new();
-    for queue in image.topology().queues().filter(|queue| queue.arguments.is_at_least_once()) {
-        if after.queue_of(queue.topic).is_some_and(|queue| !queue.arguments.is_at_least_once()) {
-            let count = image.topic_by_id(queue.topic).map_or(0, |topic| topic.partitions.len());
+    for queue in image
+        .topology()
+        .queues()
+        .filter(|queue| queue.arguments.is_at_least_once())
+    {
+        if after
+            .queue_of(queue.topic)
+            .is_some_and(|queue| !queue.arguments.is_at_least_once())
+        {
+            let count = image
+                .topic_by_id(queue.topic)
+                .map_or(0, |topic| topic.partitions.len());
             let changes = (0..).take(count).map(|partition| {
                 Change::RetainDeadLetters(queue.topic, partition, provisional_end)
             });
@@ -206,17 +254,24 @@ pub(crate) fn earlier_ttl_records(
             | Change::SetOperatorPolicy(_)
             | Change::RemoveOperatorPolicy(_) = **change
         {
-            after.get_or_insert_with(|| image.topology().clone()).apply(change);
+            after
+                .get_or_insert_with(|| image.topology().clone())
+                .apply(change);
         }
     }
 
     let mut records = Vec::new();
     for queue in after.iter().flat_map(|after| after.queues()) {
-        let Some(before) = image.topology().queue_of(queue.topic) else { continue };
+        let Some(before) = image.topology().queue_of(queue.topic) else {
+            continue;
+        };
         let ttl_ms = before.arguments.message_ttl_ms;
         if ttl_ms != queue.arguments.message_ttl_ms {
             let mut ttls = image.topology().earlier_ttls(queue.topic).to_vec();
-            ttls.push(crate::topology::EarlierTtl { until_ms: now_ms, ttl_ms });
+            ttls.push(crate::topology::EarlierTtl {
+                until_ms: now_ms,
+                ttl_ms,
+            });
             ttls.drain(..ttls.len().saturating_sub(EARLIER_TTLS_MAX));
             records.push(MetadataRecord::Topology(Box::new(Change::SetEarlierTtls(
                 queue.topic,
@@ -232,7 +287,9 @@ pub(crate) fn stream_retention_records(
     image: &Image,
     record: Option<&MetadataRecord>,
 ) -> Vec<MetadataRecord> {
-    let Some(MetadataRecord::Topology(change)) = record else { return Vec::new() };
+    let Some(MetadataRecord::Topology(change)) = record else {
+        return Vec::new();
+    };
     match &**change {
         Change::SetQueue(queue) if queue.declaration.is_stream() => {}
         Change::SetPolicy(_)
@@ -245,9 +302,15 @@ pub(crate) fn stream_retention_records(
     after.apply(change);
 
     let mut records = Vec::new();
-    for queue in after.queues().filter(|queue| queue.owns_topic && queue.arguments.is_stream()) {
+    for queue in after
+        .queues()
+        .filter(|queue| queue.owns_topic && queue.arguments.is_stream())
+    {
         let name = &queue.declaration.name;
-        let before = image.topology().queue_of(queue.topic).map(|queue| queue.arguments.retention);
+        let before = image
+            .topology()
+            .queue_of(queue.topic)
+            .map(|queue| queue.arguments.retention);
         let old_settings = before.unwrap_or_default().settings();
         let changed_settings = queue
             .arguments
@@ -255,11 +318,13 @@ pub(crate) fn stream_retention_records(
             .settings()
             .into_iter()
             .filter(|setting| !old_settings.contains(setting));
-        records.extend(changed_settings.map(|(key, value)| MetadataRecord::SetConfig {
-            resource: ConfigResource::Topic(queue_topic_name(&name.host, &name.local)),
-            key: key.to_owned(),
-            value: value.to_string(),
-        }));
+        records.extend(
+            changed_settings.map(|(key, value)| MetadataRecord::SetConfig {
+                resource: ConfigResource::Topic(queue_topic_name(&name.host, &name.local)),
+                key: key.to_owned(),
+                value: value.to_string(),
+            }),
+        );
     }
     records
 }

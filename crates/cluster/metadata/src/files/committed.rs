@@ -32,7 +32,8 @@ impl CommittedFile {
         bytes.extend(VERSION.to_be_bytes());
         put_log_id(Some(id), &mut bytes);
         let consequence = "until this works again, the node starts with older cluster metadata";
-        self.0.put(disk, &dir.join("committed"), &bytes, consequence);
+        self.0
+            .put(disk, &dir.join("committed"), &bytes, consequence);
     }
 }
 

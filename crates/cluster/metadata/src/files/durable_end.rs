@@ -50,7 +50,10 @@ impl DurableEnd {
         if cursor.take(MAGIC.len())? != MAGIC || cursor.u16()? != VERSION {
             return None;
         }
-        Some(DurableEnd { sequence: cursor.u64()?, len: cursor.u64()? })
+        Some(DurableEnd {
+            sequence: cursor.u64()?,
+            len: cursor.u64()?,
+        })
     }
 }
 
@@ -81,7 +84,10 @@ mod tests {
 
     #[test]
     fn the_bytes_are_these_and_any_flipped_bit_is_seen() {
-        let end = DurableEnd { sequence: 3, len: 0x0102 };
+        let end = DurableEnd {
+            sequence: 3,
+            len: 0x0102,
+        };
         let disk = env::sim::SimDisk::new();
         let disk: &dyn Disk = &disk;
         let dir = Path::new("/");

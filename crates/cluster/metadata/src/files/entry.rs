@@ -56,11 +56,18 @@ pub(crate) fn decode(bytes: &[u8], index: u64) -> Result<Entry, String> {
     if !cursor.0.is_empty() {
         return Err(format!("entry has {} extra bytes", cursor.0.len()));
     }
-    Ok(Entry { log_id: log_id(term, node, index), payload })
+    Ok(Entry {
+        log_id: log_id(term, node, index),
+        payload,
+    })
 }
 
 pub(crate) fn put_records(records: &[MetadataRecord], bytes: &mut Vec<u8>) {
-    bytes.extend(u32::try_from(records.len()).unwrap_or(u32::MAX).to_be_bytes());
+    bytes.extend(
+        u32::try_from(records.len())
+            .unwrap_or(u32::MAX)
+            .to_be_bytes(),
+    );
     for record in records {
         put_sized(bytes, |bytes| record.encode(bytes));
     }
@@ -102,7 +109,10 @@ struct Voters {
 fn put_voters(membership: &Membership, bytes: &mut Vec<u8>) {
     let voters = Voters {
         configs: membership.get_joint_config().clone(),
-        nodes: membership.nodes().map(|(node, voter)| (*node, voter.clone())).collect(),
+        nodes: membership
+            .nodes()
+            .map(|(node, voter)| (*node, voter.clone()))
+            .collect(),
     };
     put_sized(bytes, |bytes| {
         bytes.push(VOTERS_VERSION);

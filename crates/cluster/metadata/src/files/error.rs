@@ -57,5 +57,8 @@ impl FileError {
 /// Whether a write failed only because the disk is full. Do not use it for syncs: after a failed sync,
 /// it is unknown what is durable.
 pub(crate) fn is_disk_full(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+    matches!(
+        error.kind(),
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
+    )
 }

@@ -54,7 +54,9 @@ pub(super) fn read<const LEN: usize>(
         return Ok(None);
     }
     let mut bytes = [0; LEN];
-    let file = disk.open(path, OpenMode::Read).map_err(FileError::io(path))?;
+    let file = disk
+        .open(path, OpenMode::Read)
+        .map_err(FileError::io(path))?;
     match file.read_exact_at(&mut bytes, 0) {
         Ok(()) => Ok(has_valid_checksum(&bytes).then_some(bytes)),
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(None),
@@ -64,6 +66,9 @@ pub(super) fn read<const LEN: usize>(
 
 /// Whether the last four bytes are the checksum of those before them.
 pub(super) fn has_valid_checksum(bytes: &[u8]) -> bool {
-    let parts = bytes.len().checked_sub(4).and_then(|crc_start| bytes.split_at_checked(crc_start));
+    let parts = bytes
+        .len()
+        .checked_sub(4)
+        .and_then(|crc_start| bytes.split_at_checked(crc_start));
     parts.is_some_and(|(covered, crc)| crc32c(covered).to_be_bytes() == crc)
 }

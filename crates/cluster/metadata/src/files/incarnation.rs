@@ -81,15 +81,21 @@ impl IncarnationFile {
         disk: Arc<dyn Disk>,
         dir: &Path,
     ) -> Result<(IncarnationFile, Option<IncarnationState>), FileError> {
-        let mut incarnation_file =
-            IncarnationFile { disk, dir: dir.to_owned(), file: None, sequence: 0 };
+        let mut incarnation_file = IncarnationFile {
+            disk,
+            dir: dir.to_owned(),
+            file: None,
+            sequence: 0,
+        };
         let path = path(dir);
         if !incarnation_file.disk.exists(&path) {
             return Ok((incarnation_file, None));
         }
 
-        let file =
-            incarnation_file.disk.open(&path, OpenMode::Write).map_err(FileError::io(&path))?;
+        let file = incarnation_file
+            .disk
+            .open(&path, OpenMode::Write)
+            .map_err(FileError::io(&path))?;
         let mut bytes = vec![0; 2 * SLOT_BYTES];
         match file.read_exact_at(&mut bytes, 0) {
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
@@ -100,8 +106,10 @@ impl IncarnationFile {
 
         // A killed process may have left the newer slot in the page cache only.
         file.sync_data().map_err(FileError::io(&path))?;
-        let newest =
-            bytes.chunks(SLOT_BYTES).filter_map(decode).max_by_key(|(sequence, _)| *sequence);
+        let newest = bytes
+            .chunks(SLOT_BYTES)
+            .filter_map(decode)
+            .max_by_key(|(sequence, _)| *sequence);
         incarnation_file.file = Some(file);
         incarnation_file.sequence = newest.as_ref().map_or(0, |(sequence, _)| *sequence);
         Ok((incarnation_file, newest.map(|(_, state)| state)))
@@ -121,7 +129,13 @@ impl IncarnationFile {
         let sequence = self.sequence.saturating_add(1);
         // The first write stores the file's creation time. A copy of the file has another one, which exposes it.
         let created_ns = state.created_ns.or_else(|| file.created_ns());
-        let mut bytes = encode(sequence, &IncarnationState { created_ns, ..state.clone() });
+        let mut bytes = encode(
+            sequence,
+            &IncarnationState {
+                created_ns,
+                ..state.clone()
+            },
+        );
         if bytes.len() > SLOT_BYTES {
             return Err(io::Error::other("too many nodes for the file"));
         }
@@ -149,7 +163,9 @@ impl IncarnationFile {
 pub(crate) fn encode(sequence: u64, state: &IncarnationState) -> Vec<u8> {
     let mut bytes = [&MAGIC[..], &VERSION.to_be_bytes(), &sequence.to_be_bytes()].concat();
     // Encoding to memory cannot fail for these types.
-    put_sized(&mut bytes, |bytes| bytes.extend(postcard::to_stdvec(state).unwrap_or_default()));
+    put_sized(&mut bytes, |bytes| {
+        bytes.extend(postcard::to_stdvec(state).unwrap_or_default())
+    });
     bytes.extend(crc32c(&bytes).to_be_bytes());
     bytes
 }

@@ -48,13 +48,21 @@ struct MemoryLog {
 
 impl MemoryLog {
     fn last_log_id(&self) -> Option<LogId> {
-        self.entries.back().map(|entry| entry.log_id).or(self.purged)
+        self.entries
+            .back()
+            .map(|entry| entry.log_id)
+            .or(self.purged)
     }
 
     /// The number of entries before `index`.
     fn count_before(&self, index: u64) -> usize {
-        let first = self.entries.front().map_or(index, |entry| entry.log_id.index);
-        usize::try_from(index.saturating_sub(first)).unwrap_or(usize::MAX).min(self.entries.len())
+        let first = self
+            .entries
+            .front()
+            .map_or(index, |entry| entry.log_id.index);
+        usize::try_from(index.saturating_sub(first))
+            .unwrap_or(usize::MAX)
+            .min(self.entries.len())
     }
 }
 
@@ -67,7 +75,10 @@ impl LogStore {
         bytes_since_snapshot: Arc<AtomicU64>,
         is_alone: Arc<AtomicBool>,
     ) -> LogStore {
-        let state = MemoryLog { purged: recovered.purged, entries: recovered.entries };
+        let state = MemoryLog {
+            purged: recovered.purged,
+            entries: recovered.entries,
+        };
         LogStore {
             writer,
             state: Arc::new(Mutex::new(state)),
@@ -81,7 +92,11 @@ impl LogStore {
     /// Keeps openraft from resuming as leader without an election. The directory may be an old copy, and the node would give its
     /// new entries the ids of those that it has lost.
     pub(crate) fn forget_leadership(&mut self, node: NodeId) {
-        if let Some(vote) = self.vote.as_mut().filter(|vote| vote.leader_id.node_id == node) {
+        if let Some(vote) = self
+            .vote
+            .as_mut()
+            .filter(|vote| vote.leader_id.node_id == node)
+        {
             vote.committed = false;
         }
     }
@@ -91,9 +106,10 @@ impl LogStore {
 fn is_rewritten_on_start(entry: &Entry) -> bool {
     match &entry.payload {
         EntryPayload::Blank => true,
-        EntryPayload::Normal(batch) => {
-            batch.records.iter().all(MetadataRecord::is_rewritten_on_start)
-        }
+        EntryPayload::Normal(batch) => batch
+            .records
+            .iter()
+            .all(MetadataRecord::is_rewritten_on_start),
         EntryPayload::Membership(_) => false,
     }
 }
@@ -118,7 +134,13 @@ impl RaftLogReader<Types> for LogStore {
             Bound::Excluded(index) => state.count_before(*index),
             Bound::Unbounded => state.entries.len(),
         };
-        Ok(state.entries.iter().take(end).skip(start).cloned().collect())
+        Ok(state
+            .entries
+            .iter()
+            .take(end)
+            .skip(start)
+            .cloned()
+            .collect())
     }
 
     /// Returns the entries with indexes from `start` up to `end`, which is excluded: at least one, and about as many as fit into a message to another node.
@@ -147,7 +169,10 @@ impl RaftLogStorage<Types> for LogStore {
 
     async fn get_log_state(&mut self) -> Result<LogState<Types>, StorageError> {
         let state = self.state.lock();
-        Ok(LogState { last_purged_log_id: state.purged, last_log_id: state.last_log_id() })
+        Ok(LogState {
+            last_purged_log_id: state.purged,
+            last_log_id: state.last_log_id(),
+        })
     }
 
     async fn get_log_reader(&mut self) -> LogStore {
@@ -217,17 +242,27 @@ impl RaftLogStorage<Types> for LogStore {
         // A single node may delay such entries on a full disk, because its next start writes them again.
         let is_renewed =
             self.is_alone.load(Ordering::Acquire) && entries.iter().all(is_rewritten_on_start);
-        self.bytes_since_snapshot
-            .fetch_add(u64::try_from(bytes.len()).unwrap_or(u64::MAX), Ordering::Relaxed);
+        self.bytes_since_snapshot.fetch_add(
+            u64::try_from(bytes.len()).unwrap_or(u64::MAX),
+            Ordering::Relaxed,
+        );
         let previous = {
             let mut state = self.state.lock();
             let previous = state.last_log_id();
             state.entries.extend(entries);
             previous
         };
-        let frame = Frame { bytes, previous, last, is_rewritten_on_start: is_renewed };
+        let frame = Frame {
+            bytes,
+            previous,
+            last,
+            is_rewritten_on_start: is_renewed,
+        };
         self.writer
-            .send(WriterCommand::Append { frame, done: callback })
+            .send(WriterCommand::Append {
+                frame,
+                done: callback,
+            })
             .map_err(|error| log_write_error(&error))
     }
 
@@ -257,8 +292,9 @@ impl RaftLogStorage<Types> for LogStore {
         let needs_new_segment = {
             let mut state = self.state.lock();
             // After a crash while a snapshot was installed, entries of an earlier term can reach past it. They go too.
-            let is_past_end =
-                state.last_log_id().is_none_or(|last| last.index < upto.index || last < upto);
+            let is_past_end = state
+                .last_log_id()
+                .is_none_or(|last| last.index < upto.index || last < upto);
             let purged_count = if is_past_end {
                 state.entries.len()
             } else {
@@ -266,7 +302,10 @@ impl RaftLogStorage<Types> for LogStore {
             };
             state.entries.drain(..purged_count);
             // A purge up to this entry has happened already.
-            if state.purged.is_some_and(|purged| purged.index >= upto.index) {
+            if state
+                .purged
+                .is_some_and(|purged| purged.index >= upto.index)
+            {
                 return Ok(());
             }
             state.purged = Some(upto);

@@ -38,7 +38,11 @@ impl ReservedSpace {
 
 /// The space that must be allocated before such an entry is proposed.
 pub(crate) fn required_bytes(records_len: u64, frees_space: bool) -> u64 {
-    let reserve = if frees_space { 0 } else { CLEANUP_RESERVE_BYTES };
+    let reserve = if frees_space {
+        0
+    } else {
+        CLEANUP_RESERVE_BYTES
+    };
     records_len.saturating_add(ENTRY_OVERHEAD + reserve)
 }
 
@@ -80,7 +84,9 @@ impl Preallocator {
             }
         }
         // Tell the controller how much space is allocated; it proposes only entries that fit.
-        self.reserved.0.store(self.end - segment_len, Ordering::Release);
+        self.reserved
+            .0
+            .store(self.end - segment_len, Ordering::Release);
     }
 
     /// Reports no allocated space, because waiting frames must be written first.

@@ -58,10 +58,20 @@ pub(crate) fn recover(disk: &dyn Disk, dir: &Path) -> Result<RecoveredLog, FileE
     for (index, sequence) in sequences.iter().enumerate() {
         let path = segment::path(dir, *sequence);
         if index > 0 && sequences.get(index - 1) != sequence.checked_sub(1).as_ref() {
-            return Err(FileError::damaged(&path, 0, "the segment before it is missing"));
+            return Err(FileError::damaged(
+                &path,
+                0,
+                "the segment before it is missing",
+            ));
         }
         let synced_end = synced_end.filter(|end| end.sequence == *sequence);
-        log.read_segment(disk, dir, *sequence, index + 1 == sequences.len(), synced_end)?;
+        log.read_segment(
+            disk,
+            dir,
+            *sequence,
+            index + 1 == sequences.len(),
+            synced_end,
+        )?;
     }
     Ok(log)
 }
@@ -70,16 +80,24 @@ pub(crate) fn recover(disk: &dyn Disk, dir: &Path) -> Result<RecoveredLog, FileE
 pub(crate) fn is_empty(disk: &dyn Disk, dir: &Path) -> bool {
     let has_entry = |name: &str| match segment::parse_sequence(name) {
         // The first segment can exist with nothing but its header.
-        Some(1) => disk.read(&dir.join(name), SEGMENT_BYTES_MAX).map_or(true, |bytes| {
-            let is_durable = durable_end::read(disk, dir)
-                .is_ok_and(|end| end.is_some_and(|end| end.len > HEADER_LEN as u64));
-            is_durable || bytes.get(HEADER_LEN..).and_then(segment::read_frame).is_some()
-        }),
+        Some(1) => disk
+            .read(&dir.join(name), SEGMENT_BYTES_MAX)
+            .map_or(true, |bytes| {
+                let is_durable = durable_end::read(disk, dir)
+                    .is_ok_and(|end| end.is_some_and(|end| end.len > HEADER_LEN as u64));
+                is_durable
+                    || bytes
+                        .get(HEADER_LEN..)
+                        .and_then(segment::read_frame)
+                        .is_some()
+            }),
         Some(_) => true,
         None => name.ends_with(".snapshot"),
     };
     !disk.exists(dir)
-        || disk.read_dir(dir).is_ok_and(|names| !names.iter().any(|entry| has_entry(&entry.name)))
+        || disk
+            .read_dir(dir)
+            .is_ok_and(|names| !names.iter().any(|entry| has_entry(&entry.name)))
 }
 
 /// Syncs what recovery has read. A killed process may have left bytes and file names in the page
@@ -92,7 +110,9 @@ pub(crate) fn sync_recovered(
     // Older segments need no sync: each was synced before the next one was created.
     if let Some(newest) = log.segments.back() {
         let path = segment::path(dir, newest.sequence);
-        let file = disk.open(&path, OpenMode::Write).map_err(FileError::io(&path))?;
+        let file = disk
+            .open(&path, OpenMode::Write)
+            .map_err(FileError::io(&path))?;
         file.sync_data().map_err(FileError::io(&path))?;
         // An earlier release may have created the segment, and credentials may follow in it.
         if let Err(error) = disk.make_secret(&path) {
@@ -110,7 +130,10 @@ pub(crate) fn sync_recovered(
 
     // Recorded last, because it also vouches for the file names synced above.
     if let Some(Segment { sequence, len, .. }) = log.segments.back() {
-        let end = DurableEnd { sequence: *sequence, len: *len };
+        let end = DurableEnd {
+            sequence: *sequence,
+            len: *len,
+        };
         DurableEndFile::default().put(disk, dir, end);
     }
     Ok(())
@@ -118,14 +141,22 @@ pub(crate) fn sync_recovered(
 
 impl RecoveredLog {
     pub(crate) fn last_log_id(&self) -> Option<LogId> {
-        self.entries.back().map(|entry| entry.log_id).or(self.purged)
+        self.entries
+            .back()
+            .map(|entry| entry.log_id)
+            .or(self.purged)
     }
 
     /// Whether the log has exactly this entry.
     pub(crate) fn contains(&self, id: &LogId) -> bool {
-        let first = self.entries.front().map_or(u64::MAX, |entry| entry.log_id.index);
-        let position =
-            id.index.checked_sub(first).and_then(|position| usize::try_from(position).ok());
+        let first = self
+            .entries
+            .front()
+            .map_or(u64::MAX, |entry| entry.log_id.index);
+        let position = id
+            .index
+            .checked_sub(first)
+            .and_then(|position| usize::try_from(position).ok());
         position
             .and_then(|position| self.entries.get(position))
             .is_some_and(|entry| entry.log_id == *id)
@@ -133,12 +164,15 @@ impl RecoveredLog {
 
     /// The newest Raft membership in the log, if it has one.
     pub(crate) fn last_membership(&self) -> Option<StoredMembership> {
-        self.entries.iter().rev().find_map(|entry| match &entry.payload {
-            EntryPayload::Membership(members) => {
-                Some(StoredMembership::new(Some(entry.log_id), members.clone()))
-            }
-            EntryPayload::Normal(_) | EntryPayload::Blank => None,
-        })
+        self.entries
+            .iter()
+            .rev()
+            .find_map(|entry| match &entry.payload {
+                EntryPayload::Membership(members) => {
+                    Some(StoredMembership::new(Some(entry.log_id), members.clone()))
+                }
+                EntryPayload::Normal(_) | EntryPayload::Blank => None,
+            })
     }
 
     /// Reads one segment of the metadata log and appends its entries. A frame holds the entries of one append.
@@ -162,7 +196,11 @@ impl RecoveredLog {
                 disk.remove_file(&path).map_err(FileError::io(&path))?;
                 return disk.sync_dir(dir).map_err(FileError::io(dir));
             }
-            return Err(FileError::damaged(&path, 0, "the header's checksum does not match"));
+            return Err(FileError::damaged(
+                &path,
+                0,
+                "the header's checksum does not match",
+            ));
         };
 
         if header.sequence != sequence {
@@ -197,7 +235,10 @@ impl RecoveredLog {
                 .map_err(|reason| FileError::damaged(&path, position, reason))?;
             for entry in entries {
                 let index = entry.log_id.index;
-                if self.last_log_id().is_some_and(|last| last.index.checked_add(1) != Some(index)) {
+                if self
+                    .last_log_id()
+                    .is_some_and(|last| last.index.checked_add(1) != Some(index))
+                {
                     let reason = format!("entry {index} does not follow {:?}", self.last_log_id());
                     return Err(FileError::damaged(&path, position, reason));
                 }
@@ -266,8 +307,10 @@ fn check_reaches_durable_end(
 ) -> Result<(), FileError> {
     match synced_end {
         Some(end) if u64::try_from(position).is_ok_and(|position| position < end.len) => {
-            let reason =
-                format!("the file durable-end says that the first {} bytes were durable", end.len);
+            let reason = format!(
+                "the file durable-end says that the first {} bytes were durable",
+                end.len
+            );
             Err(FileError::damaged(path, position, reason))
         }
         _ => Ok(()),
@@ -276,7 +319,11 @@ fn check_reaches_durable_end(
 
 /// Truncates a file at `position`, and syncs it.
 fn truncate_file(disk: &dyn Disk, path: &Path, position: usize) -> Result<(), FileError> {
-    let file = disk.open(path, OpenMode::Write).map_err(FileError::io(path))?;
+    let file = disk
+        .open(path, OpenMode::Write)
+        .map_err(FileError::io(path))?;
     let len = u64::try_from(position).unwrap_or(u64::MAX);
-    file.set_len(len).and_then(|()| file.sync_data()).map_err(FileError::io(path))
+    file.set_len(len)
+        .and_then(|()| file.sync_data())
+        .map_err(FileError::io(path))
 }

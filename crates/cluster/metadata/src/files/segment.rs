@@ -76,8 +76,9 @@ impl Header {
 
     /// Decodes the header of a metadata log segment. Returns `None` if it is incomplete or its checksum does not match, and an error if the checksum matches but this version cannot read it.
     pub(crate) fn decode(path: &Path, bytes: &[u8]) -> Result<Option<Header>, FileError> {
-        let Some((covered, crc)) =
-            bytes.get(..HEADER_LEN).and_then(|header| header.split_at_checked(HEADER_LEN - 4))
+        let Some((covered, crc)) = bytes
+            .get(..HEADER_LEN)
+            .and_then(|header| header.split_at_checked(HEADER_LEN - 4))
         else {
             return Ok(None);
         };
@@ -88,7 +89,11 @@ impl Header {
 
         let mut cursor = Cursor(covered);
         if cursor.take(MAGIC.len()) != Some(&MAGIC) {
-            return Err(FileError::damaged(path, 0, "not a segment of a metadata log"));
+            return Err(FileError::damaged(
+                path,
+                0,
+                "not a segment of a metadata log",
+            ));
         }
 
         let version = cursor.u16();
@@ -105,7 +110,11 @@ impl Header {
                 _ => return None,
             };
             let sequence = cursor.u64()?;
-            Some(Header { sequence, roll_reason: origin, previous: take_log_id(&mut cursor)? })
+            Some(Header {
+                sequence,
+                roll_reason: origin,
+                previous: take_log_id(&mut cursor)?,
+            })
         })();
 
         match fields {
@@ -120,7 +129,11 @@ pub(crate) fn encode_frame(entries: &[Entry]) -> Vec<u8> {
     let mut bytes = vec![0; FRAME_HEADER_LEN];
     let first = entries.first().map_or(0, |entry| entry.log_id.index);
     bytes.extend(first.to_be_bytes());
-    bytes.extend(u32::try_from(entries.len()).unwrap_or(u32::MAX).to_be_bytes());
+    bytes.extend(
+        u32::try_from(entries.len())
+            .unwrap_or(u32::MAX)
+            .to_be_bytes(),
+    );
     for entry in entries {
         put_sized(&mut bytes, |bytes| entry::encode(entry, bytes));
     }
@@ -154,11 +167,15 @@ pub(crate) fn read_frame(bytes: &[u8]) -> Option<(&[u8], usize)> {
 /// Whether a valid frame starts anywhere in `bytes`.
 pub(crate) fn contains_frame(bytes: &[u8]) -> bool {
     let magic_at = |position: &usize| {
-        bytes.get(*position..).is_some_and(|rest| rest.starts_with(&FRAME_MAGIC))
+        bytes
+            .get(*position..)
+            .is_some_and(|rest| rest.starts_with(&FRAME_MAGIC))
     };
-    (0..bytes.len())
-        .filter(magic_at)
-        .any(|position| bytes.get(position..).is_some_and(|rest| read_frame(rest).is_some()))
+    (0..bytes.len()).filter(magic_at).any(|position| {
+        bytes
+            .get(position..)
+            .is_some_and(|rest| read_frame(rest).is_some())
+    })
 }
 
 /// Decodes the Raft entries in the body of a frame, which holds one append.
@@ -170,8 +187,14 @@ pub(crate) fn decode_entries(body: &[u8]) -> Result<Vec<Entry>, String> {
     let mut entries = Vec::new();
     for delta in 0..u64::from(count) {
         let bytes = cursor.length_prefixed().ok_or_else(truncated)?;
-        let index = first_index.checked_add(delta).ok_or("entry index overflows")?;
+        let index = first_index
+            .checked_add(delta)
+            .ok_or("entry index overflows")?;
         entries.push(entry::decode(bytes, index)?);
     }
-    if cursor.0.is_empty() { Ok(entries) } else { Err("frame has extra bytes".to_owned()) }
+    if cursor.0.is_empty() {
+        Ok(entries)
+    } else {
+        Err("frame has extra bytes".to_owned())
+    }
 }

@@ -62,9 +62,15 @@ impl Snapshot {
         let controller = NodeId(cursor.i32().ok_or_else(truncated)?);
         let version = cursor.u64().ok_or_else(truncated)?;
         let records = take_records(&mut cursor)?;
-        let (image, _) = Image::default().try_apply(&records).map_err(|error| error.to_string())?;
+        let (image, _) = Image::default()
+            .try_apply(&records)
+            .map_err(|error| error.to_string())?;
         let image = Arc::new(image.with_version(version, has_controller.then_some(controller)));
-        Ok(Snapshot { last_log_id, voters, image })
+        Ok(Snapshot {
+            last_log_id,
+            voters,
+            image,
+        })
     }
 }
 
@@ -86,7 +92,9 @@ fn decode_header(bytes: &[u8]) -> Result<(Option<LogId>, StoredMembership, Curso
 
     let version = cursor.u16();
     if version != Some(VERSION) {
-        return Err(format!("format version {version:?}, this broker reads {VERSION}"));
+        return Err(format!(
+            "format version {version:?}, this broker reads {VERSION}"
+        ));
     }
 
     let last_log_id = take_log_id(&mut cursor).ok_or("snapshot is truncated")?;
@@ -136,7 +144,8 @@ pub(crate) fn write(
     content: &[u8],
 ) -> Result<Option<u64>, FileError> {
     let path = path(dir, last_log_id);
-    disk.replace_secret(&path, content).map_err(FileError::io(&path))?;
+    disk.replace_secret(&path, content)
+        .map_err(FileError::io(&path))?;
     for (_, old) in list(disk, dir)?.iter().skip(RETAINED_SNAPSHOTS) {
         match disk.remove_file(old) {
             // Someone else has already deleted it.
@@ -150,14 +159,18 @@ pub(crate) fn write(
 /// The index of the oldest snapshot that is retained, from which on the log must be kept. `None` means that fewer than [`RETAINED_SNAPSHOTS`]
 /// snapshots exist, so that the whole log must stay.
 pub(crate) fn oldest_retained_index(disk: &dyn Disk, dir: &Path) -> Result<Option<u64>, FileError> {
-    Ok(list(disk, dir)?.get(RETAINED_SNAPSHOTS - 1).map(|(index, _)| *index))
+    Ok(list(disk, dir)?
+        .get(RETAINED_SNAPSHOTS - 1)
+        .map(|(index, _)| *index))
 }
 
 /// Reads the newest valid metadata snapshot, skipping damaged ones. `None` if there is no snapshot; an error if all are damaged.
 pub(crate) fn read_newest(disk: &dyn Disk, dir: &Path) -> Result<Option<Snapshot>, FileError> {
     let mut first_error = None;
     for (_, path) in list(disk, dir)? {
-        let bytes = disk.read(&path, SNAPSHOT_BYTES_MAX).map_err(FileError::io(&path))?;
+        let bytes = disk
+            .read(&path, SNAPSHOT_BYTES_MAX)
+            .map_err(FileError::io(&path))?;
         match Snapshot::decode(&bytes) {
             Ok(snapshot) => return Ok(Some(snapshot)),
             Err(reason) => {

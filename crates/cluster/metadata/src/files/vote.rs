@@ -44,7 +44,13 @@ pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<Vote>, FileErro
     let bytes = disk.read(&path, 4_096).map_err(FileError::io(&path))?;
     let (covered, crc) = match bytes.split_at_checked(LEN - 4) {
         Some((covered, crc)) if crc32c(covered).to_be_bytes() == crc => (covered, crc),
-        _ => return Err(FileError::damaged(&path, 0, "the vote's checksum does not match")),
+        _ => {
+            return Err(FileError::damaged(
+                &path,
+                0,
+                "the vote's checksum does not match",
+            ));
+        }
     };
     debug_assert_eq!(crc.len(), 4);
 
@@ -61,6 +67,10 @@ pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<Vote>, FileErro
 
     match vote {
         Some(vote) => Ok(Some(vote)),
-        None => Err(FileError::damaged(&path, 0, "not a vote of a format this broker reads")),
+        None => Err(FileError::damaged(
+            &path,
+            0,
+            "not a vote of a format this broker reads",
+        )),
     }
 }

@@ -39,11 +39,18 @@ pub(crate) type Done = oneshot::Sender<io::Result<()>>;
 
 pub(crate) enum WriterCommand {
     /// Write one frame.
-    Append { frame: Frame, done: LogFlushed<Types> },
+    Append {
+        frame: Frame,
+        done: LogFlushed<Types>,
+    },
     /// Allocate this much space for future entries, or as much as there is.
     Preallocate { bytes: u64, done: Done },
     /// Start a new segment that continues after `previous`.
-    RollSegment { origin: RollReason, previous: Option<LogId>, done: Done },
+    RollSegment {
+        origin: RollReason,
+        previous: Option<LogId>,
+        done: Done,
+    },
     /// A snapshot covers the log up to this entry, so that older segments may go.
     Purge { upto: LogId, done: Done },
     /// Store the vote.
@@ -116,8 +123,11 @@ pub(crate) fn start(supervisor: &env::Supervisor, files: Files) -> io::Result<(W
     let (jobs, queue) = channel();
     let reserved_space = ReservedSpace::default();
     let stopping = Arc::new(AtomicBool::new(false));
-    let writer =
-        Writer { jobs, reserved_space: reserved_space.clone(), stopping: stopping.clone() };
+    let writer = Writer {
+        jobs,
+        reserved_space: reserved_space.clone(),
+        stopping: stopping.clone(),
+    };
     let thread = supervisor.spawn_thread("metadata-log".to_owned(), move || {
         let writer_thread = WriterThread {
             files,
@@ -187,7 +197,11 @@ impl WriterThread {
                     let _ = done
                         .send(self.run_unless_failed(|writer| writer.flush_and_preallocate(bytes)));
                 }
-                WriterCommand::RollSegment { origin: reason, previous, done } => {
+                WriterCommand::RollSegment {
+                    origin: reason,
+                    previous,
+                    done,
+                } => {
                     let result = self.run_unless_failed(|writer| {
                         writer.retry_while_disk_full(|writer| {
                             writer.write_deferred()?;
@@ -359,8 +373,12 @@ impl WriterThread {
     /// Records that everything in the segments is durable.
     fn record_durable_end(&mut self) {
         if let Some(Segment { sequence, len, .. }) = self.files.segments.back() {
-            let end = DurableEnd { sequence: *sequence, len: *len };
-            self.durable_end.put(&*self.files.disk, &self.files.dir, end);
+            let end = DurableEnd {
+                sequence: *sequence,
+                len: *len,
+            };
+            self.durable_end
+                .put(&*self.files.disk, &self.files.dir, end);
         }
     }
 
@@ -369,7 +387,11 @@ impl WriterThread {
         if let Some(file) = &self.active_file {
             return Ok(file.clone());
         }
-        let sequence = self.files.segments.back().map_or(1, |newest| newest.sequence);
+        let sequence = self
+            .files
+            .segments
+            .back()
+            .map_or(1, |newest| newest.sequence);
         let path = segment::path(&self.files.dir, sequence);
         let file = self.files.disk.open(&path, OpenMode::Write)?;
         self.active_file = Some(file.clone());
@@ -379,8 +401,17 @@ impl WriterThread {
     /// Creates the next segment durably, with a header that says it continues after the entry `previous`.
     fn roll_segment(&mut self, reason: RollReason, previous: Option<LogId>) -> io::Result<()> {
         self.remove_partial_frame()?;
-        let sequence = self.files.segments.back().map_or(1, |newest| newest.sequence + 1);
-        let header = Header { sequence, roll_reason: reason, previous }.encode();
+        let sequence = self
+            .files
+            .segments
+            .back()
+            .map_or(1, |newest| newest.sequence + 1);
+        let header = Header {
+            sequence,
+            roll_reason: reason,
+            previous,
+        }
+        .encode();
         let path = segment::path(&self.files.dir, sequence);
         let file = self.files.disk.open(&path, OpenMode::CreateSecret)?;
 
@@ -396,19 +427,29 @@ impl WriterThread {
         if let Err(error) = written {
             // Remove the unfinished file, because the roll is tried again once there is space.
             if is_disk_full(&error) {
-                self.files.disk.remove_file(&path).map_err(io::Error::other)?;
+                self.files
+                    .disk
+                    .remove_file(&path)
+                    .map_err(io::Error::other)?;
             }
             return Err(error);
         }
 
         // The error kinds are hidden, so that a failed sync is never retried as a full disk.
         file.sync_data().map_err(io::Error::other)?;
-        self.files.disk.sync_dir(&self.files.dir).map_err(io::Error::other)?;
+        self.files
+            .disk
+            .sync_dir(&self.files.dir)
+            .map_err(io::Error::other)?;
         self.release_preallocated();
         self.active_file = Some(file);
 
         let len = u64::try_from(header.len()).unwrap_or(u64::MAX);
-        self.files.segments.push_back(Segment { sequence, last_index: None, len });
+        self.files.segments.push_back(Segment {
+            sequence,
+            last_index: None,
+            len,
+        });
         self.record_durable_end();
         Ok(())
     }

@@ -16,7 +16,10 @@ fn known_pairs() {
     check(0, "AAAAAAAAAAAAAAAAAAAAAA");
     check(1, "AAAAAAAAAAAAAAAAAAAAAQ");
     check(u128::MAX, "_____________________w");
-    check(0x0123_4567_89ab_cdef_fedc_ba98_7654_3210, "ASNFZ4mrze_-3LqYdlQyEA");
+    check(
+        0x0123_4567_89ab_cdef_fedc_ba98_7654_3210,
+        "ASNFZ4mrze_-3LqYdlQyEA",
+    );
 }
 
 #[test]
@@ -34,9 +37,13 @@ fn random_ids_round_trip_and_differ() {
 
 #[test]
 fn invalid_ids_are_refused() {
-    for text in
-        ["", "A", "AAAAAAAAAAAAAAAAAAAAAAA", "AAAAAAAAAAAAAAAAAAAAA=", "AAAAAAAAAAAAAAAAAAAAAB"]
-    {
+    for text in [
+        "",
+        "A",
+        "AAAAAAAAAAAAAAAAAAAAAAA",
+        "AAAAAAAAAAAAAAAAAAAAA=",
+        "AAAAAAAAAAAAAAAAAAAAAB",
+    ] {
         assert!(text.parse::<TopicId>().is_err(), "{text:?} was accepted");
     }
 }

@@ -40,7 +40,10 @@ impl SecurityProtocol {
     /// Whether clients log in with SASL.
     #[must_use]
     pub fn has_sasl(self) -> bool {
-        matches!(self, SecurityProtocol::SaslPlaintext | SecurityProtocol::SaslTls)
+        matches!(
+            self,
+            SecurityProtocol::SaslPlaintext | SecurityProtocol::SaslTls
+        )
     }
 }
 

@@ -12,7 +12,9 @@ use crate::record::MetadataRecord;
 impl Image {
     /// All mirrors, sorted by name.
     pub fn mirrors(&self) -> impl Iterator<Item = (&str, &Mirror)> {
-        self.mirrors.iter().map(|(name, mirror)| (&**name, &**mirror))
+        self.mirrors
+            .iter()
+            .map(|(name, mirror)| (&**name, &**mirror))
     }
 
     /// A mirror by name.
@@ -24,8 +26,9 @@ impl Image {
     /// Whether `walser backup restore` is still filling a topic.
     #[must_use]
     pub fn is_restoring(&self, topic: TopicId) -> bool {
-        let mirror =
-            self.topic_by_id(topic).and_then(|topic| self.mirror(&topic.mirror.as_ref()?.mirror));
+        let mirror = self
+            .topic_by_id(topic)
+            .and_then(|topic| self.mirror(&topic.mirror.as_ref()?.mirror));
         mirror.is_some_and(|mirror| {
             mirror.is_restore()
                 && !matches!(mirror.stage, MirrorStage::Opening | MirrorStage::Promoted)
@@ -38,7 +41,10 @@ impl Image {
         name: &'a str,
     ) -> impl Iterator<Item = &'a Arc<TopicImage>> {
         self.topics().filter(move |topic| {
-            topic.mirror.as_ref().is_some_and(|mirrored| mirrored.mirror == name)
+            topic
+                .mirror
+                .as_ref()
+                .is_some_and(|mirrored| mirrored.mirror == name)
         })
     }
 
@@ -47,13 +53,17 @@ impl Image {
         &'a self,
         name: &'a str,
     ) -> impl Iterator<Item = (PartitionAtEpoch, &'a MirroredPartition)> {
-        self.topics_of_mirror(name).flat_map(|topic| topic.mirrored_partitions())
+        self.topics_of_mirror(name)
+            .flat_map(|topic| topic.mirrored_partitions())
     }
 
     /// Checks whether a mirror can be reversed: whether the local `topic` can follow its `copy`, which another cluster has promoted to take writes. The error says why not.
     pub fn check_reversal(&self, topic: &TopicImage, copy: &Reversal) -> Result<(), String> {
         let reject = |reason: &str| {
-            Err(format!("The topic '{}' cannot follow its copy: {reason}.", topic.name))
+            Err(format!(
+                "The topic '{}' cannot follow its copy: {reason}.",
+                topic.name
+            ))
         };
         if let Some(queue) = self.topology().queue_of(topic.id) {
             return reject(&format!(
@@ -75,7 +85,9 @@ impl Image {
             };
             // `seal` has the offset and leader epoch at which the copying ended. The local log cannot be truncated to it once it has reached that epoch, or has uploaded later records.
             if local.leader_epoch.0 >= seal.epoch
-                || local.remote_range().is_some_and(|range| range.end > seal.end)
+                || local
+                    .remote_range()
+                    .is_some_and(|range| range.end > seal.end)
             {
                 return reject(
                     "it has gone on too far since the promotion; delete it to copy it anew",
@@ -91,30 +103,45 @@ impl TopicImage {
     pub fn mirrored_partitions(
         &self,
     ) -> impl Iterator<Item = (PartitionAtEpoch, &MirroredPartition)> {
-        (0..).zip(&self.partitions).filter_map(|(partition, state)| {
-            let partition_at_epoch =
-                PartitionAtEpoch { topic: self.id, partition, leader_epoch: state.leader_epoch.0 };
-            Some((partition_at_epoch, state.mirror.as_deref()?))
-        })
+        (0..)
+            .zip(&self.partitions)
+            .filter_map(|(partition, state)| {
+                let partition_at_epoch = PartitionAtEpoch {
+                    topic: self.id,
+                    partition,
+                    leader_epoch: state.leader_epoch.0,
+                };
+                Some((partition_at_epoch, state.mirror.as_deref()?))
+            })
     }
 
     /// Whether only a mirror writes to some of its partitions.
     #[must_use]
     pub fn is_read_only(&self) -> bool {
         self.mirror.is_some()
-            && self.mirrored_partitions().any(|(_, partition)| partition.is_read_only())
+            && self
+                .mirrored_partitions()
+                .any(|(_, partition)| partition.is_read_only())
     }
 
     /// The records that mark this topic and its partitions as copies from another cluster. Empty if it is not mirrored.
     pub(crate) fn mirror_records(&self) -> Vec<MetadataRecord> {
-        let Some(mirror) = self.mirror.as_deref() else { return Vec::new() };
+        let Some(mirror) = self.mirror.as_deref() else {
+            return Vec::new();
+        };
         let partitions =
-            self.mirrored_partitions().map(|(target, state)| MetadataRecord::MirroredPartition {
-                topic: self.id,
-                partition: target.partition,
-                mirror: Some(Box::new(state.clone())),
-            });
+            self.mirrored_partitions()
+                .map(|(target, state)| MetadataRecord::MirroredPartition {
+                    topic: self.id,
+                    partition: target.partition,
+                    mirror: Some(Box::new(state.clone())),
+                });
         let mirror = Some(Box::new(mirror.clone()));
-        partitions.chain([MetadataRecord::MirroredTopic { topic: self.id, mirror }]).collect()
+        partitions
+            .chain([MetadataRecord::MirroredTopic {
+                topic: self.id,
+                mirror,
+            }])
+            .collect()
     }
 }

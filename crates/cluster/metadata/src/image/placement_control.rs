@@ -33,19 +33,27 @@ impl Image {
     /// The log directories of a node that are full or have failed.
     #[must_use]
     pub fn unwritable_directories(&self, node: NodeId) -> &[Uuid] {
-        self.unwritable_directories.get(&node).map(Vec::as_slice).unwrap_or_default()
+        self.unwritable_directories
+            .get(&node)
+            .map(Vec::as_slice)
+            .unwrap_or_default()
     }
 
     /// The replicas of a node with damage that could not be repaired at once, in order.
     #[must_use]
     pub fn damaged_replicas(&self, node: NodeId) -> &[(TopicId, i32)] {
-        self.damaged_replicas.get(&node).map(Vec::as_slice).unwrap_or_default()
+        self.damaged_replicas
+            .get(&node)
+            .map(Vec::as_slice)
+            .unwrap_or_default()
     }
 
     /// Whether the replica of a partition on `node` has damage that could not be repaired at once.
     #[must_use]
     pub fn is_damaged(&self, node: NodeId, topic: TopicId, partition: i32) -> bool {
-        self.damaged_replicas(node).binary_search(&(topic, partition)).is_ok()
+        self.damaged_replicas(node)
+            .binary_search(&(topic, partition))
+            .is_ok()
     }
 
     /// Why a node is demoted, if it is.
@@ -89,15 +97,22 @@ impl Image {
         partition_index: i32,
         node: NodeId,
     ) -> Option<Uuid> {
-        topic.directory(partition_index, node).or_else(|| Some(self.directories(node).first()?.id))
+        topic
+            .directory(partition_index, node)
+            .or_else(|| Some(self.directories(node).first()?.id))
     }
 
     /// Why a replica on `node` should not lead, if there is a reason, judged by its node and its log directory. A `directory` of `None` stands for the node's first directory.
     pub(crate) fn leader_penalty(&self, node: NodeId, directory: Option<Uuid>) -> LeaderPenalty {
-        let is_unwritable = self.unwritable_directories.get(&node).is_some_and(|unwritable| {
-            let first_directory = || Some(self.directories(node).first()?.id);
-            directory.or_else(first_directory).is_some_and(|id| unwritable.contains(&id))
-        });
+        let is_unwritable = self
+            .unwritable_directories
+            .get(&node)
+            .is_some_and(|unwritable| {
+                let first_directory = || Some(self.directories(node).first()?.id);
+                directory
+                    .or_else(first_directory)
+                    .is_some_and(|id| unwritable.contains(&id))
+            });
         match self.service_state(node) {
             _ if is_unwritable => LeaderPenalty::Unwritable,
             ServiceState::Drained | ServiceState::Leaving => LeaderPenalty::Drained,
@@ -125,7 +140,8 @@ impl Image {
         absent: &[NodeId],
     ) -> bool {
         let is_down = |node: NodeId| {
-            self.broker(node).is_some_and(|broker| broker.fenced || absent.contains(&node))
+            self.broker(node)
+                .is_some_and(|broker| broker.fenced || absent.contains(&node))
         };
         let is_back = |node: &NodeId| self.is_alive(*node) && !absent.contains(node);
         // A topic with relaxed durability has already recorded a possible loss for its next leader epoch, so it does not wait.

@@ -21,8 +21,12 @@ fn history(seed: u64, steps: u64) -> Vec<Vec<MetadataRecord>> {
     let mut entries = Vec::new();
     for step in 0..steps {
         let operation = any_operation(&image, random, step);
-        let (records, _) =
-            decide(&image, &operation, &crate::ControllerDefaults::default(), random);
+        let (records, _) = decide(
+            &image,
+            &operation,
+            &crate::ControllerDefaults::default(),
+            random,
+        );
         if !records.is_empty() {
             image = image.apply(&records).0;
             entries.push(records);
@@ -35,7 +39,9 @@ fn any_operation(image: &Image, random: &dyn Random, step: u64) -> Operation {
     let below = |bound: u64| random.next_u64() % bound;
     let node = NodeId(i32::try_from(below(4)).unwrap());
     let name = format!("t{}", below(8));
-    let id = image.topic(&name).map_or_else(TopicId::default, |topic| topic.id);
+    let id = image
+        .topic(&name)
+        .map_or_else(TopicId::default, |topic| topic.id);
     let epoch = image.broker(node).map_or(0, |broker| broker.epoch);
 
     match below(15) {
@@ -50,7 +56,10 @@ fn any_operation(image: &Image, random: &dyn Random, step: u64) -> Operation {
             endpoints: vec![],
             rack: None,
             directories: (0..below(3))
-                .map(|id| Directory { id: Uuid::from_u128(id.into()), path: format!("/{id}") })
+                .map(|id| Directory {
+                    id: Uuid::from_u128(id.into()),
+                    path: format!("/{id}"),
+                })
                 .collect(),
             replaced_directories: (0..below(2)).map(|id| Uuid::from_u128(id.into())).collect(),
             fenced: below(2) == 0,
@@ -84,14 +93,21 @@ fn any_operation(image: &Image, random: &dyn Random, step: u64) -> Operation {
             }],
         },
         10 => Operation::Reconcile,
-        11 => Operation::ElectLeaders { partitions: None, unclean: below(2) == 0 },
+        11 => Operation::ElectLeaders {
+            partitions: None,
+            unclean: below(2) == 0,
+        },
         12 => Operation::UnregisterBroker { node },
         8 => Operation::AllocateProducerIds { node, count: 100 },
         9 => {
             let partition = image.topic(&name).and_then(|topic| topic.partition(0));
             let leader = partition.and_then(|now| now.leader).unwrap_or_default();
-            let replicas = partition.map(|now| now.replicas.to_vec()).unwrap_or_default();
-            let live = replicas.into_iter().filter(|replica| image.is_alive(*replica));
+            let replicas = partition
+                .map(|now| now.replicas.to_vec())
+                .unwrap_or_default();
+            let live = replicas
+                .into_iter()
+                .filter(|replica| image.is_alive(*replica));
             let isr = live
                 .filter(|replica| *replica == leader || below(2) == 0)
                 .map(|replica| (replica, image.broker(replica).unwrap().epoch))
@@ -126,8 +142,15 @@ fn any_operation(image: &Image, random: &dyn Random, step: u64) -> Operation {
 
 /// All directories of a node; the last one has the fewest partitions.
 fn directories(image: &Image, node: NodeId) -> Option<DirectoryLoads> {
-    let loads = image.directories(node).iter().rev().map(|directory| (directory.id, 0));
-    Some(DirectoryLoads { node, loads: loads.collect() })
+    let loads = image
+        .directories(node)
+        .iter()
+        .rev()
+        .map(|directory| (directory.id, 0));
+    Some(DirectoryLoads {
+        node,
+        loads: loads.collect(),
+    })
 }
 
 /// Checks the invariants in the module documentation of `image`.
@@ -141,14 +164,23 @@ fn check(image: &Image) {
         assert!(!topic.partitions.is_empty(), "{topic:?}");
         for partition in &topic.partitions {
             assert!(!partition.replicas.is_empty(), "{topic:?}");
-            assert!(!partition.isr.is_empty() || partition.replicas.len() > 1, "{topic:?}");
             assert!(
-                partition.isr.iter().all(|node| partition.replicas.contains(node)),
+                !partition.isr.is_empty() || partition.replicas.len() > 1,
+                "{topic:?}"
+            );
+            assert!(
+                partition
+                    .isr
+                    .iter()
+                    .all(|node| partition.replicas.contains(node)),
                 "{topic:?}"
             );
             if let Some(leader) = partition.leader {
                 assert!(partition.isr.contains(&leader), "{topic:?}");
-                assert!(image.is_alive(leader), "{leader} leads and is not alive: {topic:?}");
+                assert!(
+                    image.is_alive(leader),
+                    "{leader} leads and is not alive: {topic:?}"
+                );
             }
         }
     }
@@ -156,7 +188,10 @@ fn check(image: &Image) {
     for (resource, overrides) in image.configs() {
         assert!(!overrides.is_empty(), "{resource:?}");
         if let ConfigResource::Topic(name) = resource {
-            assert!(image.topic(name).is_some(), "configuration of no topic {name}");
+            assert!(
+                image.topic(name).is_some(),
+                "configuration of no topic {name}"
+            );
         }
     }
 }
@@ -165,7 +200,11 @@ fn check(image: &Image) {
 fn every_path_through_a_history_gives_the_same_image() {
     for seed in 0..40 {
         let entries = history(seed, 200);
-        assert!(entries.len() > 40, "history {seed} is too dull: {} entries", entries.len());
+        assert!(
+            entries.len() > 40,
+            "history {seed} is too dull: {} entries",
+            entries.len()
+        );
         let mut images = vec![Image::default()];
         for entry in &entries {
             let before = images.last().unwrap();
@@ -183,7 +222,9 @@ fn every_path_through_a_history_gives_the_same_image() {
             let (restored, _) = Image::default().apply(&image.to_records());
             let restored = restored.with_version(image.version(), image.controller());
             assert_eq!(restored, *image, "seed {seed}, snapshot at {place}");
-            let end = entries[place..].iter().fold(restored, |image, entry| image.apply(entry).0);
+            let end = entries[place..]
+                .iter()
+                .fold(restored, |image, entry| image.apply(entry).0);
             assert_eq!(end, *last, "seed {seed}, tail from {place}");
         }
     }
@@ -225,7 +266,10 @@ fn unchanged_topics_are_shared() {
             isr: [NodeId(1)].into(),
         }])
         .0;
-    let fresh = before.topics().zip(after.topics()).filter(|(old, new)| !Arc::ptr_eq(old, new));
+    let fresh = before
+        .topics()
+        .zip(after.topics())
+        .filter(|(old, new)| !Arc::ptr_eq(old, new));
     assert!(fresh.map(|(old, _)| &*old.name).eq(["t7"]));
 }
 
@@ -247,7 +291,11 @@ fn topics_are_sorted_by_name() {
 #[test]
 fn records_that_do_not_fit_are_refused() {
     let id = TopicId(Uuid::from_u128(5));
-    let topic = MetadataRecord::Topic { id, name: "t".to_owned(), internal: false };
+    let topic = MetadataRecord::Topic {
+        id,
+        name: "t".to_owned(),
+        internal: false,
+    };
     let partition = |number| {
         let image = PartitionImage {
             election_state: Default::default(),
@@ -273,8 +321,16 @@ fn records_that_do_not_fit_are_refused() {
     let other = TopicId(Uuid::from_u128(6));
     let misfits = [
         topic,
-        MetadataRecord::Topic { id, name: "u".to_owned(), internal: false },
-        MetadataRecord::Topic { id: other, name: "t".to_owned(), internal: false },
+        MetadataRecord::Topic {
+            id,
+            name: "u".to_owned(),
+            internal: false,
+        },
+        MetadataRecord::Topic {
+            id: other,
+            name: "t".to_owned(),
+            internal: false,
+        },
         partition(1),
         partition(-1),
         MetadataRecord::RemoveTopic { id: other },
@@ -286,7 +342,9 @@ fn records_that_do_not_fit_are_refused() {
 
     for misfit in misfits {
         let result = image.try_apply(std::slice::from_ref(&misfit));
-        let error = result.expect_err(&format!("{misfit:?} was taken")).to_string();
+        let error = result
+            .expect_err(&format!("{misfit:?} was taken"))
+            .to_string();
         assert!(error.contains("at version 1"), "{error}");
     }
 }

@@ -73,7 +73,9 @@ impl TopicImage {
     pub fn replication_factor(&self, partition_index: i32) -> usize {
         match self.reassignments.get(&partition_index) {
             Some(reassignment) => reassignment.origin.len(),
-            None => self.partition(partition_index).map_or(0, |partition| partition.replicas.len()),
+            None => self
+                .partition(partition_index)
+                .map_or(0, |partition| partition.replicas.len()),
         }
     }
 
@@ -129,6 +131,9 @@ impl PartitionImage {
 
     /// The replicas that hold all committed records: those in sync, and the eligible ones.
     pub fn isr_and_elr(&self) -> impl Iterator<Item = NodeId> {
-        self.isr.iter().chain(self.election_state.eligible.iter()).copied()
+        self.isr
+            .iter()
+            .chain(self.election_state.eligible.iter())
+            .copied()
     }
 }

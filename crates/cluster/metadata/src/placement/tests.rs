@@ -24,9 +24,18 @@ fn cluster(brokers: &[(i32, &str, bool)]) -> Image {
 }
 
 fn check_error(image: &Image, factor: i16, expected: &str) {
-    let error = assign_replicas(image, 1, factor, &mut BrokerLoads::default(), &SimRandom::new(1))
-        .unwrap_err();
-    assert!(matches!(error, ControllerError::InvalidReplicationFactor { .. }), "{error:?}");
+    let error = assign_replicas(
+        image,
+        1,
+        factor,
+        &mut BrokerLoads::default(),
+        &SimRandom::new(1),
+    )
+    .unwrap_err();
+    assert!(
+        matches!(error, ControllerError::InvalidReplicationFactor { .. }),
+        "{error:?}"
+    );
     assert_eq!(error.to_string(), expected);
 }
 
@@ -84,7 +93,10 @@ fn replicas_are_spread_evenly_without_duplicates() {
                     assert_eq!(distinct.len(), usize::try_from(factor).unwrap(), "{list:?}");
                     *leaders.entry(list[0]).or_insert(0) += 1;
                 }
-                assert!(leaders.values().all(|led| *led == 6), "{brokers} brokers: {leaders:?}");
+                assert!(
+                    leaders.values().all(|led| *led == 6),
+                    "{brokers} brokers: {leaders:?}"
+                );
             }
         }
     }
@@ -92,11 +104,26 @@ fn replicas_are_spread_evenly_without_duplicates() {
 
 #[test]
 fn followers_of_one_leader_differ() {
-    let image = cluster(&[(1, "", false), (2, "", false), (3, "", false), (4, "", false)]);
-    let lists =
-        assign_replicas(&image, 12, 2, &mut BrokerLoads::default(), &SimRandom::new(3)).unwrap();
+    let image = cluster(&[
+        (1, "", false),
+        (2, "", false),
+        (3, "", false),
+        (4, "", false),
+    ]);
+    let lists = assign_replicas(
+        &image,
+        12,
+        2,
+        &mut BrokerLoads::default(),
+        &SimRandom::new(3),
+    )
+    .unwrap();
     let pairs: BTreeSet<_> = lists.iter().map(|list| list.to_vec()).collect();
-    assert_eq!(pairs.len(), 12, "every pair of leader and follower occurs once");
+    assert_eq!(
+        pairs.len(),
+        12,
+        "every pair of leader and follower occurs once"
+    );
 }
 
 #[test]
@@ -111,17 +138,27 @@ fn replicas_are_spread_over_racks() {
     ]);
     let rack = |node: &NodeId| image.broker(*node).unwrap().rack.clone().unwrap();
     for seed in 0..20 {
-        for list in
-            assign_replicas(&image, 10, 3, &mut BrokerLoads::default(), &SimRandom::new(seed))
-                .unwrap()
+        for list in assign_replicas(
+            &image,
+            10,
+            3,
+            &mut BrokerLoads::default(),
+            &SimRandom::new(seed),
+        )
+        .unwrap()
         {
             let racks: BTreeSet<_> = list.iter().map(rack).collect();
             assert_eq!(racks.len(), 3, "{list:?} shares a rack");
             assert!(!list.contains(&NodeId(6)), "{list:?} has a fenced broker");
         }
-        for list in
-            assign_replicas(&image, 10, 5, &mut BrokerLoads::default(), &SimRandom::new(seed))
-                .unwrap()
+        for list in assign_replicas(
+            &image,
+            10,
+            5,
+            &mut BrokerLoads::default(),
+            &SimRandom::new(seed),
+        )
+        .unwrap()
         {
             let first: BTreeSet<_> = list.iter().take(3).map(rack).collect();
             assert_eq!(first.len(), 3, "{list:?} reuses a rack too early");
@@ -134,8 +171,14 @@ fn brokers_that_are_down_get_replicas_only_if_live_ones_are_too_few() {
     let image = cluster(&[(1, "", false), (2, "", true), (3, "", false), (4, "", true)]);
     for seed in 0..20 {
         let lists = |factor| {
-            assign_replicas(&image, 4, factor, &mut BrokerLoads::default(), &SimRandom::new(seed))
-                .unwrap()
+            assign_replicas(
+                &image,
+                4,
+                factor,
+                &mut BrokerLoads::default(),
+                &SimRandom::new(seed),
+            )
+            .unwrap()
         };
         for list in lists(2) {
             assert!(list.iter().all(|node| image.is_alive(*node)), "{list:?}");
@@ -143,8 +186,15 @@ fn brokers_that_are_down_get_replicas_only_if_live_ones_are_too_few() {
 
         let mut down = BTreeSet::new();
         for list in lists(3) {
-            assert_eq!(list.iter().copied().collect::<BTreeSet<_>>().len(), 3, "{list:?}");
-            assert!(list[..2].iter().all(|node| image.is_alive(*node)), "{list:?}");
+            assert_eq!(
+                list.iter().copied().collect::<BTreeSet<_>>().len(),
+                3,
+                "{list:?}"
+            );
+            assert!(
+                list[..2].iter().all(|node| image.is_alive(*node)),
+                "{list:?}"
+            );
             down.insert(list[2]);
         }
         assert_eq!(down.len(), 2, "both brokers that are down get some");

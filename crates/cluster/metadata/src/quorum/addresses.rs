@@ -44,13 +44,20 @@ pub(super) fn format_address(host: &str, port: u16) -> String {
 /// Splits `host:port`.
 pub(super) fn parse_voter(address: &str) -> Voter {
     let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
-    Voter { host: host.to_owned(), port: port.parse().unwrap_or(0) }
+    Voter {
+        host: host.to_owned(),
+        port: port.parse().unwrap_or(0),
+    }
 }
 
 /// The address for other nodes among the endpoints of a registration.
 pub(super) fn inter_node_address(endpoints: &[Endpoint], node_listener: &str) -> Option<String> {
-    let named = endpoints.iter().find(|endpoint| endpoint.name == node_listener);
-    named.or(endpoints.first()).map(|endpoint| format_address(&endpoint.host, endpoint.port))
+    let named = endpoints
+        .iter()
+        .find(|endpoint| endpoint.name == node_listener);
+    named
+        .or(endpoints.first())
+        .map(|endpoint| format_address(&endpoint.host, endpoint.port))
 }
 
 impl Addresses {
@@ -71,8 +78,10 @@ impl Addresses {
     /// Records the address that a node advertises in its messages. Returns whether it is new or has changed.
     pub(super) fn record_advertised(&self, node: NodeId, address: &str) -> bool {
         let mut advertised = self.advertised.lock();
-        let is_new =
-            !address.is_empty() && advertised.get(&node).is_none_or(|current| current != address);
+        let is_new = !address.is_empty()
+            && advertised
+                .get(&node)
+                .is_none_or(|current| current != address);
         if is_new {
             advertised.insert(node, address.to_owned());
         }
@@ -99,7 +108,10 @@ impl Addresses {
     }
 
     fn registered_address(&self, node: NodeId) -> Option<String> {
-        inter_node_address(&self.published.image().broker(node)?.endpoints, &self.node_listener)
+        inter_node_address(
+            &self.published.image().broker(node)?.endpoints,
+            &self.node_listener,
+        )
     }
 }
 

@@ -33,12 +33,18 @@ impl Quorum {
             let image = self.image();
 
             let mut requests = JoinSet::new();
-            for other in node.other_nodes().into_iter().filter(|other| image.is_alive(*other)) {
+            for other in node
+                .other_nodes()
+                .into_iter()
+                .filter(|other| image.is_alive(*other))
+            {
                 requests.spawn(announce(node.clone(), other, image.version()));
             }
             // A node that was unregistered while it ran gets no announcement, so wait out its session timeout.
-            if let Some(elapsed) =
-                node.removals.elapsed().filter(|elapsed| *elapsed < SESSION_TIMEOUT)
+            if let Some(elapsed) = node
+                .removals
+                .elapsed()
+                .filter(|elapsed| *elapsed < SESSION_TIMEOUT)
             {
                 requests.spawn(sleep(SESSION_TIMEOUT.saturating_sub(elapsed)));
             }

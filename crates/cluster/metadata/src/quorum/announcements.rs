@@ -27,7 +27,10 @@ impl Announcements {
         let mut versions = self.versions.lock();
         versions.retain(|announced| announced.version > local_version && announced.expires > now);
         if version > local_version {
-            versions.push(Announced { version, expires: now + SESSION_TIMEOUT });
+            versions.push(Announced {
+                version,
+                expires: now + SESSION_TIMEOUT,
+            });
         }
     }
 

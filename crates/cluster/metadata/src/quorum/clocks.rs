@@ -91,12 +91,14 @@ impl ClockSample {
     /// The origin that follows from the time `wall_ms` in this answer. The node read its clock somewhere between the ping and the
     /// answer's arrival, so a range of origins fits. Returns the one closest to `near`.
     fn origin(&self, wall_ms: i64, near: i64) -> i64 {
-        near.min(wall_ms.saturating_sub(self.sent_ms)).max(wall_ms.saturating_sub(self.arrived_ms))
+        near.min(wall_ms.saturating_sub(self.sent_ms))
+            .max(wall_ms.saturating_sub(self.arrived_ms))
     }
 
     /// How far the node's clock is ahead of `origin` at least.
     fn ahead_ms(&self, origin: i64) -> i64 {
-        self.origin(self.reading.wall_ms, origin).saturating_sub(origin)
+        self.origin(self.reading.wall_ms, origin)
+            .saturating_sub(origin)
     }
 }
 
@@ -148,7 +150,10 @@ impl ClusterClock {
 
     /// Forgets the cluster's time, because this node has no other to compare its clock with.
     pub(super) fn reset_to_local(&self) {
-        *self.state.lock() = ClockState { was_alone: true, ..ClockState::default() };
+        *self.state.lock() = ClockState {
+            was_alone: true,
+            ..ClockState::default()
+        };
         self.origin.store(NO_ORIGIN, Ordering::Relaxed);
         self.uncertainty_ms.store(0, Ordering::Relaxed);
     }
@@ -158,7 +163,10 @@ impl ClusterClock {
         let mut state = self.state.lock();
         let wall_ms = self.system_clock.wall_ms();
         state.last_reading = Some((wall_ms, ms(self.monotonic())));
-        ClockReading { wall_ms, agreed_ms: self.cluster_time_ms().filter(|_| state.is_agreed) }
+        ClockReading {
+            wall_ms,
+            agreed_ms: self.cluster_time_ms().filter(|_| state.is_agreed),
+        }
     }
 
     /// Adopts the cluster's time from a ping of the quorum's leader. `origin` stores it as the difference from this node's monotonic clock.
@@ -171,8 +179,10 @@ impl ClusterClock {
             && corrected_wall_ms == wall_ms
             && (sync.is_agreed || !state.is_agreed)
         {
-            self.origin.store(cluster_ms.saturating_sub(read_at_ms), Ordering::Relaxed);
-            self.uncertainty_ms.store(sync.uncertainty_ms, Ordering::Relaxed);
+            self.origin
+                .store(cluster_ms.saturating_sub(read_at_ms), Ordering::Relaxed);
+            self.uncertainty_ms
+                .store(sync.uncertainty_ms, Ordering::Relaxed);
             state.is_agreed = sync.is_agreed;
         }
         state.update_skewed_nodes(local_id, sync.skewed_nodes);
@@ -181,10 +191,14 @@ impl ClusterClock {
     /// The clock correction that the leader's next ping carries to `node`: the wall time in that node's last response, and the cluster's time at that moment. `origin` is the cluster's time minus this node's monotonic time.
     pub(super) fn sync_for(&self, node: NodeId) -> ClockSync {
         let state = self.state.lock();
-        let correction = state.samples.get(&node).zip(self.origin()).map(|(sample, origin)| {
-            let wall_ms = sample.reading.wall_ms;
-            (wall_ms, wall_ms.saturating_sub(sample.ahead_ms(origin)))
-        });
+        let correction = state
+            .samples
+            .get(&node)
+            .zip(self.origin())
+            .map(|(sample, origin)| {
+                let wall_ms = sample.reading.wall_ms;
+                (wall_ms, wall_ms.saturating_sub(sample.ahead_ms(origin)))
+            });
         ClockSync {
             correction,
             is_agreed: state.is_agreed,
@@ -206,10 +220,17 @@ impl ClusterClock {
     ) {
         let mut state = self.state.lock();
         let now_ms = ms(self.monotonic());
+        state.samples.insert(
+            node,
+            ClockSample {
+                reading,
+                sent_ms: ms(sent_at),
+                arrived_ms: now_ms,
+            },
+        );
         state
             .samples
-            .insert(node, ClockSample { reading, sent_ms: ms(sent_at), arrived_ms: now_ms });
-        state.samples.retain(|_, sample| now_ms - sample.sent_ms < SAMPLE_TTL_MS);
+            .retain(|_, sample| now_ms - sample.sent_ms < SAMPLE_TTL_MS);
         if state.samples.is_empty() {
             return;
         }
@@ -224,8 +245,10 @@ impl ClusterClock {
         origins.sort_unstable();
 
         let median = origins[(origins.len() - 1) / 2];
-        let agreeing_count =
-            origins.iter().filter(|origin| origin.abs_diff(median) <= AGREEMENT_MS).count();
+        let agreeing_count = origins
+            .iter()
+            .filter(|origin| origin.abs_diff(median) <= AGREEMENT_MS)
+            .count();
         let agreed_origin =
             |sample: &ClockSample| Some(sample.origin(sample.reading.agreed_ms?, previous_origin));
         let agreed = (2 * agreeing_count > member_count)
@@ -237,10 +260,16 @@ impl ClusterClock {
         self.origin.store(origin, Ordering::Relaxed);
 
         let latest = agreed.unwrap_or(origins[origins.len() - 1]);
-        self.uncertainty_ms.store(latest.saturating_sub(origin), Ordering::Relaxed);
-        let skews = state.samples.iter().map(|(node, sample)| (*node, sample.ahead_ms(origin)));
+        self.uncertainty_ms
+            .store(latest.saturating_sub(origin), Ordering::Relaxed);
+        let skews = state
+            .samples
+            .iter()
+            .map(|(node, sample)| (*node, sample.ahead_ms(origin)));
         let skews = skews.chain([(local_id, local_origin.saturating_sub(origin))]);
-        let skewed_nodes = skews.filter(|(_, ms)| ms.unsigned_abs() > SKEW_WARNING_MS).collect();
+        let skewed_nodes = skews
+            .filter(|(_, ms)| ms.unsigned_abs() > SKEW_WARNING_MS)
+            .collect();
         state.update_skewed_nodes(local_id, skewed_nodes);
     }
 

@@ -92,7 +92,9 @@ pub(super) fn raft_config(config: &QuorumConfig) -> Result<openraft::Config, Quo
         ..openraft::Config::default()
     }
     .validate()
-    .map_err(|error| QuorumError::Open { reason: error.to_string() })?;
+    .map_err(|error| QuorumError::Open {
+        reason: error.to_string(),
+    })?;
     // openraft takes the election timeout as the time for which a voter rejects other candidates, so it has to be short. It is set after the validation, which demands a value above the heartbeat interval.
     let lease_ms = u64::try_from(LEADER_LEASE.as_millis()).unwrap_or(NEVER_MS);
     Ok(openraft::Config {

@@ -98,8 +98,10 @@ fn ms(time: Duration) -> u64 {
 impl Contact {
     /// Starts without *contact*: the lease, renewed by the quorum leader's pings, during which a node knows that it is not fenced. A node that leads alone always has it.
     pub(super) fn new(clock: Arc<dyn Clock>, leads_alone: bool) -> Contact {
-        let leader =
-            Mutex::new(LeaderSighting { heard_at: clock.monotonic(), ..LeaderSighting::default() });
+        let leader = Mutex::new(LeaderSighting {
+            heard_at: clock.monotonic(),
+            ..LeaderSighting::default()
+        });
         let expires_ms = AtomicU64::new(if leads_alone { NEVER_EXPIRES } else { 0 });
         Contact {
             clock,
@@ -144,8 +146,14 @@ impl Contact {
     /// lasts as long as it was granted. Only the unlimited contact of a sole voter is replaced.
     fn extend(&self, end: u64) {
         let old = self.expires_ms.load(Ordering::Relaxed);
-        self.expires_ms
-            .store(if old == NEVER_EXPIRES { end } else { end.max(old) }, Ordering::Relaxed);
+        self.expires_ms.store(
+            if old == NEVER_EXPIRES {
+                end
+            } else {
+                end.max(old)
+            },
+            Ordering::Relaxed,
+        );
     }
 
     /// Handles a ping of the quorum's leader, whose metadata has `version`. Extends this node's *contact*, the lease during which it knows that it is not fenced.
@@ -159,11 +167,16 @@ impl Contact {
         let end_from_echo =
             |echo: Echo| (echo.clock_ms + ms(CONTACT_DURATION)).saturating_sub(echo.lag_ms);
         // A time that has not come yet is from the clock of this node's last process.
-        let lease_end = echo.filter(|echo| echo.clock_ms <= self.now_ms()).map_or(0, end_from_echo);
+        let lease_end = echo
+            .filter(|echo| echo.clock_ms <= self.now_ms())
+            .map_or(0, end_from_echo);
         let mut sighting = self.leader.lock();
         let is_returning = was_cut_off && lease_end >= self.now_ms();
-        let catch_up_version =
-            if is_returning { sighting.catch_up_version.or(Some(version)) } else { None };
+        let catch_up_version = if is_returning {
+            sighting.catch_up_version.or(Some(version))
+        } else {
+            None
+        };
         *sighting = LeaderSighting {
             heard_at: self.now(),
             has_exited: false,
@@ -199,7 +212,13 @@ impl Contact {
                     majority_ms.is_some_and(|time_ms| time_ms >= current.since_ms);
             }
             Some(current) if current.leader > leader => {}
-            other => *other = Some(PingingLeader { leader, since_ms: now, is_confirmed: false }),
+            other => {
+                *other = Some(PingingLeader {
+                    leader,
+                    since_ms: now,
+                    is_confirmed: false,
+                })
+            }
         }
     }
 
@@ -212,7 +231,10 @@ impl Contact {
 
     /// Gives a new leader time to send its first ping.
     pub(super) fn reset_leader_timer(&self) {
-        *self.leader.lock() = LeaderSighting { heard_at: self.now(), ..LeaderSighting::default() };
+        *self.leader.lock() = LeaderSighting {
+            heard_at: self.now(),
+            ..LeaderSighting::default()
+        };
     }
 
     /// Notes the time at which the leader sent entries or its commit index, which starts a [`LEADER_LEASE`].
@@ -274,12 +296,26 @@ mod tests {
         let sim = Sim::new(1);
         let contact = Contact::new(sim.clock.clone(), false);
         let leader = (4, NodeId(1));
-        let vote = WireVote { term: 4, node: NodeId(1), committed: true };
+        let vote = WireVote {
+            term: 4,
+            node: NodeId(1),
+            committed: true,
+        };
         let check = |lag_ms: u64, is_confirmed: bool| {
             sim.clock.advance(Duration::from_secs(1));
-            contact
-                .record_pinging_leader(leader, Some(Echo { clock_ms: contact.now_ms(), lag_ms }));
-            assert_eq!(contact.is_confirmed(vote), is_confirmed, "at {} ms", contact.now_ms());
+            contact.record_pinging_leader(
+                leader,
+                Some(Echo {
+                    clock_ms: contact.now_ms(),
+                    lag_ms,
+                }),
+            );
+            assert_eq!(
+                contact.is_confirmed(vote),
+                is_confirmed,
+                "at {} ms",
+                contact.now_ms()
+            );
         };
         check(0, false);
         check(1_001, false);
@@ -294,16 +330,27 @@ mod tests {
         let applied = watch::Sender::new(1);
         contact.applied_version.set(applied.subscribe()).unwrap();
 
-        let fresh = || Some(Echo { clock_ms: contact.now_ms(), lag_ms: 0 });
+        let fresh = || {
+            Some(Echo {
+                clock_ms: contact.now_ms(),
+                lag_ms: 0,
+            })
+        };
         let before = fresh();
         contact.record_ping(before, 1, 1);
         sim.clock.advance(Duration::from_secs(9));
         contact.record_ping(before, 1, 1);
         contact.record_ping(fresh(), 7, 1);
-        assert!(contact.is_lost(), "it believes the version of a ping that waited in its socket");
+        assert!(
+            contact.is_lost(),
+            "it believes the version of a ping that waited in its socket"
+        );
 
         contact.record_ping(fresh(), 7, 7);
-        assert!(contact.is_lost(), "its partitions still have their old roles");
+        assert!(
+            contact.is_lost(),
+            "its partitions still have their old roles"
+        );
         applied.send_replace(7);
         contact.record_ping(fresh(), 8, 7);
         assert!(!contact.is_lost());
@@ -322,7 +369,10 @@ mod tests {
         check(0, true);
 
         // The node answered at 10 s, and the leader had its majority then.
-        let answer = Echo { clock_ms: 10_000, lag_ms: 0 };
+        let answer = Echo {
+            clock_ms: 10_000,
+            lag_ms: 0,
+        };
         check(200, true);
         contact.record_ping(Some(answer), 1, 1);
         check(1_200, false);
@@ -330,28 +380,70 @@ mod tests {
 
         // The process was frozen, and reads an old ping now.
         sim.clock.advance(Duration::from_secs(5));
-        contact.record_ping(Some(Echo { clock_ms: 11_000, lag_ms: 0 }), 1, 1);
+        contact.record_ping(
+            Some(Echo {
+                clock_ms: 11_000,
+                lag_ms: 0,
+            }),
+            1,
+            1,
+        );
         check(0, true);
 
         // The leader itself lost its majority a second before the answer.
         let now = contact.now_ms();
-        contact.record_ping(Some(Echo { clock_ms: now, lag_ms: 1_000 }), 1, 1);
+        contact.record_ping(
+            Some(Echo {
+                clock_ms: now,
+                lag_ms: 1_000,
+            }),
+            1,
+            1,
+        );
         check(400, false);
         check(1, true);
 
         // The leader repeats an answer of this node's last process, whose clock was further.
-        contact.record_ping(Some(Echo { clock_ms: 3_600_000, lag_ms: 0 }), 1, 1);
+        contact.record_ping(
+            Some(Echo {
+                clock_ms: 3_600_000,
+                lag_ms: 0,
+            }),
+            1,
+            1,
+        );
         check(0, true);
         // A new leader has no echo yet, which takes nothing away.
-        contact.record_ping(Some(Echo { clock_ms: contact.now_ms(), lag_ms: 0 }), 1, 1);
+        contact.record_ping(
+            Some(Echo {
+                clock_ms: contact.now_ms(),
+                lag_ms: 0,
+            }),
+            1,
+            1,
+        );
         contact.record_ping(None, 1, 1);
         check(0, false);
 
         // The node was cut off, and has yet to learn that it was fenced.
         check(5_000, true);
-        contact.record_ping(Some(Echo { clock_ms: contact.now_ms(), lag_ms: 0 }), 7, 1);
+        contact.record_ping(
+            Some(Echo {
+                clock_ms: contact.now_ms(),
+                lag_ms: 0,
+            }),
+            7,
+            1,
+        );
         check(200, true);
-        contact.record_ping(Some(Echo { clock_ms: contact.now_ms(), lag_ms: 0 }), 9, 7);
+        contact.record_ping(
+            Some(Echo {
+                clock_ms: contact.now_ms(),
+                lag_ms: 0,
+            }),
+            9,
+            7,
+        );
         check(0, false);
     }
 }

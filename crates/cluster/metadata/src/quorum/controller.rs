@@ -130,7 +130,9 @@ impl Controller {
             let error = if is_stopping {
                 QuorumError::Stopped
             } else {
-                QuorumError::NoLeader { reason: reason.to_owned() }
+                QuorumError::NoLeader {
+                    reason: reason.to_owned(),
+                }
             };
             submission.complete(Err(error));
         }
@@ -209,7 +211,10 @@ impl Controller {
     /// Whether the disk has space for a metadata log entry with these records; tries to preallocate more if not. A single-node cluster needs none for the records that every start writes, because the writer can defer them.
     async fn has_disk_space(&self, batch: &Batch) -> bool {
         let is_alone = self.node.is_alone.load(Ordering::Acquire);
-        let is_rewritten_on_start = batch.records.iter().all(MetadataRecord::is_rewritten_on_start);
+        let is_rewritten_on_start = batch
+            .records
+            .iter()
+            .all(MetadataRecord::is_rewritten_on_start);
         if batch.records.is_empty() || (is_alone && is_rewritten_on_start) {
             return true;
         }
@@ -222,8 +227,10 @@ impl Controller {
         if !reserved_space.fits(len, frees_space) {
             let bytes = preallocation::required_bytes(len, frees_space);
             // If the log has failed, the write that follows reports it.
-            let preallocation =
-                self.writer.run(|done| WriterCommand::Preallocate { bytes, done }).await;
+            let preallocation = self
+                .writer
+                .run(|done| WriterCommand::Preallocate { bytes, done })
+                .await;
             return preallocation.is_err() || reserved_space.fits(len, frees_space);
         }
         true
@@ -240,8 +247,9 @@ impl Controller {
             // Another node stops waiting for a forwarded operation when its caller's time is up.
             let is_abandoned = submission.is_forwarded && submission.reply.is_closed();
             let validation = submission.validity.check(|node| image.node_epoch(node));
-            if let Some(rejection) =
-                validation.err().or(is_abandoned.then_some(link::Rejection::Expired))
+            if let Some(rejection) = validation
+                .err()
+                .or(is_abandoned.then_some(link::Rejection::Expired))
             {
                 outcomes.push(Err(QuorumError::Rejected(rejection)));
                 continue;
@@ -255,8 +263,10 @@ impl Controller {
 
             let added_bytes = entry::records_len(&new_records);
             if added_bytes > ENTRY_BYTES_MAX {
-                let error =
-                    QuorumError::TooLarge { bytes: added_bytes, bytes_max: ENTRY_BYTES_MAX };
+                let error = QuorumError::TooLarge {
+                    bytes: added_bytes,
+                    bytes_max: ENTRY_BYTES_MAX,
+                };
                 outcomes.push(Err(error));
                 continue;
             }
@@ -278,7 +288,10 @@ impl Controller {
                 records.extend(new_records);
             }
         }
-        (Batch::new(base_image.version(), Arc::new(records)), outcomes)
+        (
+            Batch::new(base_image.version(), Arc::new(records)),
+            outcomes,
+        )
     }
 
     /// Decides one operation, and adds the records that depend on the time.
@@ -286,7 +299,12 @@ impl Controller {
     /// A leader that runs from a copied data directory also makes the tiered-storage bucket read-only, in the entry that registers a broker. The original cluster may still use that bucket.
     fn decide_one(&self, image: &Image, operation: &Operation) -> (Vec<MetadataRecord>, Outcome) {
         let decide = |operation: &Operation| {
-            decide(image, operation, &self.node.defaults, &*self.node.env.random)
+            decide(
+                image,
+                operation,
+                &self.node.defaults,
+                &*self.node.env.random,
+            )
         };
         let (mut records, outcome) = decide(operation);
         if matches!(outcome, Outcome::BrokerRegistered(Ok(_)))
@@ -302,8 +320,12 @@ impl Controller {
         // While the nodes' clocks disagree, this is the latest of them.
         let now_ms = self.node.env.clock.latest_ms();
         // These record when a queue's message TTL changed, and when a topic's offsets became free for other records.
-        records.extend(crate::decide::topology::earlier_ttl_records(image, &records, now_ms));
-        records.extend(crate::reused_offsets::offset_reuse_records(image, &records, now_ms));
+        records.extend(crate::decide::topology::earlier_ttl_records(
+            image, &records, now_ms,
+        ));
+        records.extend(crate::reused_offsets::offset_reuse_records(
+            image, &records, now_ms,
+        ));
         (records, outcome)
     }
 
@@ -332,7 +354,9 @@ impl Controller {
     async fn commit(&self, batch: Batch) -> Result<Applied, AttemptError> {
         let reached_log = batch.proposed.clone();
         let unconfirmed = |reason: &str| {
-            AttemptError::Final(QuorumError::Unconfirmed { reason: reason.to_owned() })
+            AttemptError::Final(QuorumError::Unconfirmed {
+                reason: reason.to_owned(),
+            })
         };
         let result = tokio::select! {
             result = self.node.raft.client_write(batch) => result,
@@ -348,11 +372,13 @@ impl Controller {
             {
                 Err(unconfirmed("another leader was elected meanwhile"))
             }
-            Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => {
-                Err(AttemptError::Retriable("this node no longer leads".to_owned()))
-            }
+            Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => Err(
+                AttemptError::Retriable("this node no longer leads".to_owned()),
+            ),
             Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(error))) => {
-                Err(AttemptError::Final(QuorumError::Storage { reason: error.to_string() }))
+                Err(AttemptError::Final(QuorumError::Storage {
+                    reason: error.to_string(),
+                }))
             }
             Err(RaftError::Fatal(Fatal::Stopped))
                 if reached_log.is_set() && !self.node.is_only_voter() =>

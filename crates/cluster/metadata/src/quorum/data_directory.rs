@@ -143,7 +143,9 @@ impl DataDirectory {
                 };
             }
             LogContent::Entries { .. } if stored.trust == DirectoryTrust::Forked => {
-                return Err(QuorumError::Halted { reason: old_copy_message(&path, node) });
+                return Err(QuorumError::Halted {
+                    reason: old_copy_message(&path, node),
+                });
             }
             LogContent::Entries { has_other_members } => {
                 // A founder registers while it is alone, and writes nothing then. Only its first clean shutdown after others have
@@ -171,7 +173,10 @@ impl DataDirectory {
             needs_write,
             is_copy,
             file: Mutex::new(file),
-            state: Mutex::new(DirectoryState { stored, ..DirectoryState::default() }),
+            state: Mutex::new(DirectoryState {
+                stored,
+                ..DirectoryState::default()
+            }),
             changed: Notify::new(),
             has_progressed: AtomicBool::new(false),
             halt_reason: watch::Sender::new(None),
@@ -208,7 +213,9 @@ impl DataDirectory {
     /// or if the clock is behind that time.
     pub(super) fn age(&self, now_ms: i64) -> Option<Duration> {
         let born_ms = self.file.lock().created_ns()? / 1_000_000;
-        u64::try_from(i128::from(now_ms) - born_ms).ok().map(Duration::from_millis)
+        u64::try_from(i128::from(now_ms) - born_ms)
+            .ok()
+            .map(Duration::from_millis)
     }
 
     pub(super) fn record_registration(&self) {
@@ -216,8 +223,16 @@ impl DataDirectory {
     }
 
     pub(super) fn sender_state(&self) -> SenderState {
-        let IncarnationState { identity, incarnations, .. } = self.incarnation_state();
-        SenderState { identity, incarnations, may_vote: self.may_vote() }
+        let IncarnationState {
+            identity,
+            incarnations,
+            ..
+        } = self.incarnation_state();
+        SenderState {
+            identity,
+            incarnations,
+            may_vote: self.may_vote(),
+        }
     }
 
     /// Makes the node stop, because going on could lose records. Only the first reason is kept.
@@ -260,8 +275,9 @@ impl DataDirectory {
         }
 
         let mut has_changed = state.adopt_identity(peer_identity);
-        for (&node, &incarnation) in
-            sender_state.iter().flat_map(|sender_state| &sender_state.incarnations)
+        for (&node, &incarnation) in sender_state
+            .iter()
+            .flat_map(|sender_state| &sender_state.incarnations)
         {
             if node == self.node {
                 state.incarnation_seen_by_peers = state.incarnation_seen_by_peers.max(incarnation);
@@ -287,7 +303,10 @@ impl DataDirectory {
         let local_incarnation = state.incarnation(self.node);
         let peer_incarnation = state.incarnation_seen_by_peers;
         if local_incarnation >= peer_incarnation
-            || matches!(state.stored.trust, DirectoryTrust::Lost | DirectoryTrust::Forked)
+            || matches!(
+                state.stored.trust,
+                DirectoryTrust::Lost | DirectoryTrust::Forked
+            )
         {
             return false;
         }
@@ -315,12 +334,16 @@ impl DataDirectory {
 
     /// Trusts the copied directory of a node that is alone, because no other node has shown it to be old.
     pub(super) fn accept_copy(&self) {
-        self.state.lock().replace_trust(DirectoryTrust::Copied, DirectoryTrust::Whole);
+        self.state
+            .lock()
+            .replace_trust(DirectoryTrust::Copied, DirectoryTrust::Whole);
     }
 
     /// Marks the directory as a copy, so that the next start listens for other nodes first.
     pub(super) fn mark_as_copy(&self) {
-        self.state.lock().replace_trust(DirectoryTrust::Whole, DirectoryTrust::Copied);
+        self.state
+            .lock()
+            .replace_trust(DirectoryTrust::Whole, DirectoryTrust::Copied);
     }
 
     /// Notes that the node acts on its directory from now on, so that it must halt if that turns out to be old. Returns the
@@ -479,7 +502,9 @@ fn recovery_survivors<'a>(
     newer: Option<&'a Identity>,
 ) -> Option<&'a [NodeId]> {
     let recovery = newer?.recovery.as_ref()?;
-    older.is_none_or(|older| recovery.previous == Some(older.id)).then_some(&recovery.survivors)
+    older
+        .is_none_or(|older| recovery.previous == Some(older.id))
+        .then_some(&recovery.survivors)
 }
 
 fn old_copy_message(path: &Path, node: NodeId) -> String {

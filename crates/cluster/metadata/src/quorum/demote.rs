@@ -28,8 +28,10 @@ pub(super) async fn demote_outliers(node: Arc<Node>) {
             continue;
         }
 
-        if let Some(DemotionChange { node: slow_node, symptom }) =
-            outliers.next_demotion_change(&node.compare_latencies(), node.contact.now())
+        if let Some(DemotionChange {
+            node: slow_node,
+            symptom,
+        }) = outliers.next_demotion_change(&node.compare_latencies(), node.contact.now())
             && node
                 .submit_as_leader(Operation::ManagePlacement(PlacementCommand::Demote(
                     slow_node, symptom,
@@ -64,7 +66,8 @@ pub(super) async fn step_down_if_slow(node: Arc<Node>) {
         while node.is_hung(node.id)
             || (node.is_unfit_to_lead() && node.contact.now() < started_at + STEP_DOWN_DURATION)
         {
-            node.sessions.pause_until(node.contact.now() + PING_INTERVAL);
+            node.sessions
+                .pause_until(node.contact.now() + PING_INTERVAL);
             sleep(PING_INTERVAL / 2).await;
         }
 

@@ -107,7 +107,11 @@ impl ClusterDiscovery {
         is_listed: bool,
         requested_id: Option<NodeId>,
     ) -> Arc<ClusterDiscovery> {
-        let sender = LocalIdentity { node: None, address, cluster_id: String::new() };
+        let sender = LocalIdentity {
+            node: None,
+            address,
+            cluster_id: String::new(),
+        };
         let addresses = Addresses::new(sender, Arc::new(PublishedImage::default()), String::new());
         let discovery = Arc::new(ClusterDiscovery {
             env: env.clone(),
@@ -115,7 +119,10 @@ impl ClusterDiscovery {
             join_addresses,
             requested_id,
             process_id: u128::from_be_bytes(env.random.id()),
-            state: Mutex::new(DiscoveryState { is_listed, ..DiscoveryState::default() }),
+            state: Mutex::new(DiscoveryState {
+                is_listed,
+                ..DiscoveryState::default()
+            }),
         });
         discovery.link().serve(
             &discovery,
@@ -138,7 +145,11 @@ impl ClusterDiscovery {
         let reply = match envelope.message {
             Message::JoinRequest { .. } => {
                 let address = self.peers.local_address().to_owned();
-                Reply::Empty { address, process: self.process_id, founder: state.founder.clone() }
+                Reply::Empty {
+                    address,
+                    process: self.process_id,
+                    founder: state.founder.clone(),
+                }
             }
             _ => {
                 let is_new =
@@ -173,10 +184,12 @@ impl ClusterDiscovery {
                 return Ok(DiscoveryOutcome::NoCluster);
             }
 
-            let rejection =
-                statuses.iter().find(|(_, status)| matches!(status, AddressStatus::Rejected(_)));
-            let is_silent =
-                statuses.values().all(|status| matches!(status, AddressStatus::Unreachable(_)));
+            let rejection = statuses
+                .iter()
+                .find(|(_, status)| matches!(status, AddressStatus::Rejected(_)));
+            let is_silent = statuses
+                .values()
+                .all(|status| matches!(status, AddressStatus::Unreachable(_)));
             let last_silent = if is_silent && !self.state.lock().is_listed {
                 statuses.iter().next_back()
             } else {
@@ -206,9 +219,14 @@ impl ClusterDiscovery {
         let local_address = &self.peers.addresses.local.address;
         let mut state = self.state.lock();
         // The list may have this node under another name, which shows when it reaches itself.
-        state.is_listed |= statuses.values().any(|status| matches!(status, AddressStatus::Itself));
-        let others =
-            || statuses.iter().filter(|(_, status)| !matches!(status, AddressStatus::Itself));
+        state.is_listed |= statuses
+            .values()
+            .any(|status| matches!(status, AddressStatus::Itself));
+        let others = || {
+            statuses
+                .iter()
+                .filter(|(_, status)| !matches!(status, AddressStatus::Itself))
+        };
         state.obstacles = others()
             .map(|(address, status)| (address.clone(), status.describe_obstacle()))
             .collect();
@@ -218,15 +236,19 @@ impl ClusterDiscovery {
             _ => None,
         });
         // A node that is not empty, or a call from a member, means that a cluster may exist.
-        let Some(empty_nodes) =
-            empty_nodes.collect::<Option<Vec<_>>>().filter(|_| state.callers.is_empty())
+        let Some(empty_nodes) = empty_nodes
+            .collect::<Option<Vec<_>>>()
+            .filter(|_| state.callers.is_empty())
         else {
             state.founder = None;
             return false;
         };
 
         let addresses = empty_nodes.iter().map(|(address, _)| *address);
-        state.founder = addresses.chain(state.is_listed.then_some(local_address)).min().cloned();
+        state.founder = addresses
+            .chain(state.is_listed.then_some(local_address))
+            .min()
+            .cloned();
         let is_named = |founder: &Option<String>| founder.as_ref() == Some(local_address);
         is_named(&state.founder)
             && empty_nodes.iter().all(|(_, founder)| is_named(founder))
@@ -252,15 +274,24 @@ impl ClusterDiscovery {
                 continue;
             }
             let status = match self.request_join(&address).await {
-                Ok(Reply::Admitted { cluster_id, node, identity }) => {
-                    return Ok(Admission { cluster_id, node, identity, leader: address });
+                Ok(Reply::Admitted {
+                    cluster_id,
+                    node,
+                    identity,
+                }) => {
+                    return Ok(Admission {
+                        cluster_id,
+                        node,
+                        identity,
+                        leader: address,
+                    });
                 }
                 Ok(Reply::Empty { process, .. }) if process == self.process_id => {
                     AddressStatus::Itself
                 }
-                Ok(Reply::Empty { address, founder, .. }) => {
-                    AddressStatus::Empty { address, founder }
-                }
+                Ok(Reply::Empty {
+                    address, founder, ..
+                }) => AddressStatus::Empty { address, founder },
                 Ok(Reply::Leader(Some((_, leader)))) => {
                     addresses.push(leader.clone());
                     AddressStatus::Follows(leader)
@@ -278,7 +309,10 @@ impl ClusterDiscovery {
         self.peers
             .call_at(
                 address,
-                Message::JoinRequest { node: self.requested_id, levels: LevelRange::SUPPORTED },
+                Message::JoinRequest {
+                    node: self.requested_id,
+                    levels: LevelRange::SUPPORTED,
+                },
                 REQUEST_TIMEOUT,
             )
             .await

@@ -130,7 +130,9 @@ impl QuorumError {
 
 impl From<FileError> for QuorumError {
     fn from(error: FileError) -> QuorumError {
-        QuorumError::Open { reason: error.to_string() }
+        QuorumError::Open {
+            reason: error.to_string(),
+        }
     }
 }
 
@@ -138,8 +140,12 @@ impl From<Fatal<NodeId>> for QuorumError {
     fn from(fatal: Fatal<NodeId>) -> QuorumError {
         match fatal {
             Fatal::Stopped => QuorumError::Stopped,
-            Fatal::StorageError(error) => QuorumError::Storage { reason: error.to_string() },
-            Fatal::Panicked => QuorumError::Storage { reason: "the quorum panicked".to_owned() },
+            Fatal::StorageError(error) => QuorumError::Storage {
+                reason: error.to_string(),
+            },
+            Fatal::Panicked => QuorumError::Storage {
+                reason: "the quorum panicked".to_owned(),
+            },
         }
     }
 }

@@ -73,7 +73,11 @@ pub(super) async fn follow(node: Arc<Node>, leadership: Leadership) {
 async fn watch_leader(node: &Node, leader: NodeId) {
     let mut backoff = RETRY_BACKOFF;
     while !node.contact.is_leader_lost(LEADER_TIMEOUT) {
-        match node.peers.call(leader, Message::Hello, REQUEST_TIMEOUT).await {
+        match node
+            .peers
+            .call(leader, Message::Hello, REQUEST_TIMEOUT)
+            .await
+        {
             Ok(_) => {
                 backoff = RETRY_BACKOFF;
                 tokio::select! {
@@ -98,8 +102,13 @@ async fn run_for_election(node: &Arc<Node>, leadership: Leadership) -> bool {
     // While this guard lives, the node grants pre-votes only to better candidates.
     let _candidacy = node.candidacy.begin();
     let would_elect = |reply: &Reply| matches!(reply, Reply::PreVoteGranted(true));
-    if !majority_agrees(node, &Message::PreVote { last: last_log_id }, REQUEST_TIMEOUT, would_elect)
-        .await
+    if !majority_agrees(
+        node,
+        &Message::PreVote { last: last_log_id },
+        REQUEST_TIMEOUT,
+        would_elect,
+    )
+    .await
     {
         return false;
     }
@@ -108,11 +117,23 @@ async fn run_for_election(node: &Arc<Node>, leadership: Leadership) -> bool {
     if !node.data_dir.may_vote() || !is_still_follower_in_term(node, leadership).await {
         return false;
     }
-    let vote = WireVote { term: leadership.term + 1, node: node.id, committed: false };
+    let vote = WireVote {
+        term: leadership.term + 1,
+        node: node.id,
+        committed: false,
+    };
     // A voter that has a higher vote counts too. Only an election raises this node's term, so otherwise the node with the longest log could stay behind in terms for ever.
     let has_stored = |reply: &Reply| matches!(reply, Reply::Voted { granted, vote: peer_vote, .. } if *granted || *peer_vote > vote);
-    if !majority_agrees(node, &Message::Vote { vote, last: last_log_id }, VOTE_TIMEOUT, has_stored)
-        .await
+    if !majority_agrees(
+        node,
+        &Message::Vote {
+            vote,
+            last: last_log_id,
+        },
+        VOTE_TIMEOUT,
+        has_stored,
+    )
+    .await
         || !is_still_follower_in_term(node, leadership).await
     {
         return false;
@@ -141,7 +162,12 @@ async fn majority_agrees(
     timeout: Duration,
     agrees: impl Fn(&Reply) -> bool,
 ) -> bool {
-    let members = node.raft.server_metrics().borrow().membership_config.clone();
+    let members = node
+        .raft
+        .server_metrics()
+        .borrow()
+        .membership_config
+        .clone();
     let mut requests = JoinSet::new();
     for voter in members.voter_ids().filter(|voter| *voter != node.id) {
         let node = node.clone();
@@ -154,7 +180,12 @@ async fn majority_agrees(
         let is_majority = |voters: &BTreeSet<NodeId>| {
             2 * agreed.iter().filter(|voter| voters.contains(voter)).count() > voters.len()
         };
-        if members.membership().get_joint_config().iter().all(is_majority) {
+        if members
+            .membership()
+            .get_joint_config()
+            .iter()
+            .all(is_majority)
+        {
             return true;
         }
         match requests.join_next().await {
@@ -170,8 +201,11 @@ pub(super) async fn search_leader(node: &Arc<Node>) {
     let mut requests = JoinSet::new();
     for other in node.other_nodes() {
         let node = node.clone();
-        requests
-            .spawn(async move { node.peers.call(other, Message::Hello, REQUEST_TIMEOUT).await });
+        requests.spawn(async move {
+            node.peers
+                .call(other, Message::Hello, REQUEST_TIMEOUT)
+                .await
+        });
     }
 
     let mut is_reached = false;
@@ -184,7 +218,11 @@ pub(super) async fn search_leader(node: &Arc<Node>) {
 
     if !is_reached {
         for address in &node.join_addresses {
-            if let Ok(reply) = node.peers.call_at(address, Message::Hello, REQUEST_TIMEOUT).await {
+            if let Ok(reply) = node
+                .peers
+                .call_at(address, Message::Hello, REQUEST_TIMEOUT)
+                .await
+            {
                 greet_leader(node, reply).await;
             }
         }
@@ -197,6 +235,9 @@ async fn greet_leader(node: &Arc<Node>, reply: Reply) {
         && leader != node.id
     {
         node.peers.record_address(leader, &address);
-        let _ = node.peers.call(leader, Message::Hello, REQUEST_TIMEOUT).await;
+        let _ = node
+            .peers
+            .call(leader, Message::Hello, REQUEST_TIMEOUT)
+            .await;
     }
 }

@@ -39,15 +39,23 @@ impl Node {
             )));
         }
 
-        let requests = pending.iter().map(|submission| self.forward_one(leader, submission));
+        let requests = pending
+            .iter()
+            .map(|submission| self.forward_one(leader, submission));
         let results = join_all(Vec::from_iter(requests)).await;
 
-        let newest_version =
-            results.iter().flatten().map(|(_, version)| *version).max().unwrap_or(0);
-        let is_replayed =
-            env::clock::timeout(REPLAY_TIMEOUT, self.published.wait_for_version(newest_version))
-                .await
-                .is_some();
+        let newest_version = results
+            .iter()
+            .flatten()
+            .map(|(_, version)| *version)
+            .max()
+            .unwrap_or(0);
+        let is_replayed = env::clock::timeout(
+            REPLAY_TIMEOUT,
+            self.published.wait_for_version(newest_version),
+        )
+        .await
+        .is_some();
         let mut retry_reason = None;
         for (mut submission, result) in std::mem::take(pending).into_iter().zip(results) {
             let result = match result {

@@ -43,17 +43,22 @@ pub(super) async fn handle_message(
             return Reply::Stopping.without_sender_state();
         }
         ClusterMatch::Different => {
-            return Reply::Rejected { reason: handle_foreign_cluster(&node, &envelope) }
-                .without_sender_state();
+            return Reply::Rejected {
+                reason: handle_foreign_cluster(&node, &envelope),
+            }
+            .without_sender_state();
         }
         // An operator has recovered the cluster without the sender. The identity in the response tells it to halt.
-        ClusterMatch::LeftBehind => {
-            Reply::Rejected { reason: "the cluster was recovered without it".to_owned() }
-        }
+        ClusterMatch::LeftBehind => Reply::Rejected {
+            reason: "the cluster was recovered without it".to_owned(),
+        },
         ClusterMatch::Same => match dispatch_message(&node, &envelope, validity).await {
             Ok(reply) => reply,
             Err(error) => {
-                return Reply::Failed { reason: error.to_string() }.without_sender_state();
+                return Reply::Failed {
+                    reason: error.to_string(),
+                }
+                .without_sender_state();
             }
         },
     };
@@ -64,11 +69,14 @@ pub(super) async fn handle_message(
 fn observe_peer(node: &Node, envelope: &Envelope) -> ClusterMatch {
     let sender_state = Some(&envelope.sender_state);
     // A node that has no id yet wants to join, so it belongs to no other cluster.
-    let Some(sender) = envelope.from else { return ClusterMatch::Same };
+    let Some(sender) = envelope.from else {
+        return ClusterMatch::Same;
+    };
     let cluster_match = node.data_dir.observe_peer(Some(sender), sender_state);
     if cluster_match == ClusterMatch::Same {
         node.peers.record_address(sender, &envelope.address);
-        node.peers.record_reachability(sender, Reachability::of(sender_state));
+        node.peers
+            .record_reachability(sender, Reachability::of(sender_state));
         node.sessions.record_message(sender, node.contact.now());
     }
     cluster_match
@@ -92,14 +100,22 @@ fn rejection_reason(node: &Node, envelope: &Envelope) -> Option<String> {
     }
 
     if envelope.from == Some(node.id) {
-        return Some(format!("this node has the id {} too: give each node its own", node.id));
+        return Some(format!(
+            "this node has the id {} too: give each node its own",
+            node.id
+        ));
     }
 
     if let Some(from) = envelope.from
         && node.leadership().is_leader
-        && node.sessions.get(from).is_some_and(|session| session.is_responsive(node.contact.now()))
-        && let Some(address) =
-            node.peers.address(from).filter(|current| *current != envelope.address)
+        && node
+            .sessions
+            .get(from)
+            .is_some_and(|session| session.is_responsive(node.contact.now()))
+        && let Some(address) = node
+            .peers
+            .address(from)
+            .filter(|current| *current != envelope.address)
     {
         return Some(format!("node {from} is running already at {address}"));
     }
@@ -126,11 +142,18 @@ fn handle_foreign_cluster(node: &Node, envelope: &Envelope) -> String {
         node.data_dir.mark_as_copy();
         node.data_dir.halt(advice);
     } else if envelope.to.is_some()
-        && node.foreign_caller.lock().replace((caller.clone(), node.contact.now())).is_none()
+        && node
+            .foreign_caller
+            .lock()
+            .replace((caller.clone(), node.contact.now()))
+            .is_none()
     {
         tracing::error!("{advice}");
     }
-    format!("the data directory {dir} at {} belongs to another cluster", node.peers.local_address())
+    format!(
+        "the data directory {dir} at {} belongs to another cluster",
+        node.peers.local_address()
+    )
 }
 
 /// Carries out a message from a node of this cluster: a Raft RPC, a heartbeat, a step of joining, or a forwarded operation.
@@ -141,9 +164,10 @@ async fn dispatch_message(
 ) -> Result<Reply, QuorumError> {
     let from = envelope.from;
     Ok(match &envelope.message {
-        Message::JoinRequest { node: requested_id, levels } => {
-            join::handle_join_request(node, *requested_id, &envelope.address, *levels)
-        }
+        Message::JoinRequest {
+            node: requested_id,
+            levels,
+        } => join::handle_join_request(node, *requested_id, &envelope.address, *levels),
         Message::Probe => Reply::Probed {
             last: node.last_log_id(),
             has_leader: node.has_leader(),
@@ -187,17 +211,33 @@ async fn dispatch_message(
         Message::PreVote { last: last_log_id } => {
             Reply::PreVoteGranted(grants_pre_vote(node, from, *last_log_id))
         }
-        Message::Vote { vote, last: last_log_id } => {
+        Message::Vote {
+            vote,
+            last: last_log_id,
+        } => {
             let request = VoteRequest::new(Vote::from(*vote), last_log_id.map(LogId::from));
-            let response = node.raft.vote(request).await.map_err(|error| storage_error(&error))?;
+            let response = node
+                .raft
+                .vote(request)
+                .await
+                .map_err(|error| storage_error(&error))?;
             Reply::Voted {
                 vote: WireVote::from(&response.vote),
                 granted: response.vote_granted,
                 last: response.last_log_id.map(WireLogId::from),
             }
         }
-        Message::Append { vote, previous, committed, entries: body } => {
-            let entries = if body.is_empty() { Vec::new() } else { decode_entries(body)? };
+        Message::Append {
+            vote,
+            previous,
+            committed,
+            entries: body,
+        } => {
+            let entries = if body.is_empty() {
+                Vec::new()
+            } else {
+                decode_entries(body)?
+            };
             let log_ids = entries.iter().map(|entry| WireLogId::from(entry.log_id));
             check_history(node, *vote, log_ids.chain(*previous).chain(*committed))?;
             let request = AppendEntriesRequest {
@@ -208,8 +248,11 @@ async fn dispatch_message(
             };
 
             node.contact.record_append();
-            let response =
-                node.raft.append_entries(request).await.map_err(|error| storage_error(&error))?;
+            let response = node
+                .raft
+                .append_entries(request)
+                .await
+                .map_err(|error| storage_error(&error))?;
             Reply::Appended(match response {
                 AppendEntriesResponse::Success => Appended::All,
                 AppendEntriesResponse::PartialSuccess(id) => {
@@ -221,7 +264,12 @@ async fn dispatch_message(
                 }
             })
         }
-        Message::Snapshot { vote, position, is_last, chunk } => {
+        Message::Snapshot {
+            vote,
+            position,
+            is_last,
+            chunk,
+        } => {
             let vote = node
                 .incoming_snapshot
                 .receive_chunk(node, *vote, *position, chunk, *is_last)
@@ -240,7 +288,12 @@ pub(super) fn check_history(
     vote: WireVote,
     mut log_ids: impl Iterator<Item = WireLogId>,
 ) -> Result<(), QuorumError> {
-    let committed = node.raft.data_metrics().borrow().last_applied.map(WireLogId::from);
+    let committed = node
+        .raft
+        .data_metrics()
+        .borrow()
+        .last_applied
+        .map(WireLogId::from);
     let is_deposed = || vote < WireVote::from(&node.raft.server_metrics().borrow().vote);
     let Some(committed) = committed
         .filter(|committed| log_ids.any(|log_id| log_id.contradicts(*committed)) && !is_deposed())
@@ -269,7 +322,9 @@ fn decode_entries(body: &[u8]) -> Result<Vec<super::types::Entry>, QuorumError> 
 }
 
 fn storage_error(error: &impl std::fmt::Display) -> QuorumError {
-    QuorumError::Storage { reason: error.to_string() }
+    QuorumError::Storage {
+        reason: error.to_string(),
+    }
 }
 
 /// Answers a ping. If it comes from the current or a newer leader, also corrects this node's clock and extends its *contact*: the time
@@ -295,7 +350,8 @@ async fn handle_ping(
 
         // The echo returns this node's clock reading from the last pong that the leader has seen. The contact counts from then, so a
         // ping that was delayed extends nothing.
-        node.contact.record_pinging_leader((ping.term, from), ping.echo);
+        node.contact
+            .record_pinging_leader((ping.term, from), ping.echo);
         node.contact.record_ping(ping.echo, ping.version, version);
         node.members_from_leader.lock().clone_from(&ping.members);
 
@@ -303,7 +359,11 @@ async fn handle_ping(
         node.snapshot_if_due().await;
     }
 
-    let pong = Pong { vote, clock_ms: node.contact.now_ms(), version };
+    let pong = Pong {
+        vote,
+        clock_ms: node.contact.now_ms(),
+        version,
+    };
     Ok(Reply::Pong(pong, node.clock.read()))
 }
 
@@ -341,14 +401,20 @@ async fn handle_forwarded_operation(
     validity: Validity,
 ) -> Reply {
     if !node.leads_with_majority() {
-        return Reply::Rejected { reason: format!("node {} does not lead the quorum", node.id) };
+        return Reply::Rejected {
+            reason: format!("node {} does not lead the quorum", node.id),
+        };
     }
 
-    let result = node.submit_as_leader_with(operation.clone(), validity).await;
+    let result = node
+        .submit_as_leader_with(operation.clone(), validity)
+        .await;
     if let (Operation::UnregisterBroker { node: removed }, Ok(_)) =
         (operation.without_user(), &result)
     {
         node.remove_voter(*removed).await;
     }
-    Reply::Submitted(Box::new(result.map_err(super::messages::ForwardError::from)))
+    Reply::Submitted(Box::new(
+        result.map_err(super::messages::ForwardError::from),
+    ))
 }

@@ -49,7 +49,11 @@ impl IncomingSnapshot {
         };
 
         let meta = snapshot::meta(&content).map_err(invalid)?;
-        check_history(node, vote, meta.last_log_id.map(WireLogId::from).into_iter())?;
+        check_history(
+            node,
+            vote,
+            meta.last_log_id.map(WireLogId::from).into_iter(),
+        )?;
 
         // A heartbeat stores the leader's vote. After a crash, a snapshot of a later term than the vote would count as damage.
         let heartbeat = AppendEntriesRequest {
@@ -72,8 +76,14 @@ impl IncomingSnapshot {
             .store(meta.last_log_id, content)
             .await
             .map_err(|error| invalid(error.to_string()))?;
-        let snapshot = openraft::Snapshot { meta, snapshot: Box::new(Cursor::new(content)) };
-        let response = node.raft.install_full_snapshot(Vote::from(vote), snapshot).await?;
+        let snapshot = openraft::Snapshot {
+            meta,
+            snapshot: Box::new(Cursor::new(content)),
+        };
+        let response = node
+            .raft
+            .install_full_snapshot(Vote::from(vote), snapshot)
+            .await?;
         Ok(WireVote::from(&response.vote))
     }
 }

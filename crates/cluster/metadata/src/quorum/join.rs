@@ -37,9 +37,15 @@ pub(super) fn handle_join_request(
         return Reply::Rejected { reason };
     }
 
-    let had_address =
-        |other: &NodeId| node.peers.address(*other).is_some_and(|current| current == address);
-    choose_id(node, requested_id.or_else(|| node.other_nodes().into_iter().rfind(had_address)))
+    let had_address = |other: &NodeId| {
+        node.peers
+            .address(*other)
+            .is_some_and(|current| current == address)
+    };
+    choose_id(
+        node,
+        requested_id.or_else(|| node.other_nodes().into_iter().rfind(had_address)),
+    )
 }
 
 /// Picks an id for a new node, or checks the one that its operator chose. A node that is not an up-to-date leader refers to the leader instead.
@@ -57,7 +63,10 @@ fn choose_id(node: &Node, requested_id: Option<NodeId>) -> Reply {
     let now = node.contact.now();
     if let Some(requested_id) = requested_id {
         let is_used = requested_id == node.id
-            || node.sessions.get(requested_id).is_some_and(|session| !session.is_expired(now));
+            || node
+                .sessions
+                .get(requested_id)
+                .is_some_and(|session| !session.is_expired(now));
         if is_used {
             let reason = format!(
                 "node {requested_id} is running already: give the new node another id, or none"
@@ -86,7 +95,12 @@ pub(super) fn handle_hello(node: &Arc<Node>, from: Option<NodeId>, address: &str
         return Reply::Leader(node.known_leader());
     }
 
-    let members = node.raft.server_metrics().borrow().membership_config.clone();
+    let members = node
+        .raft
+        .server_metrics()
+        .borrow()
+        .membership_config
+        .clone();
     if let Some(from) = from
         && members.membership().get_node(&from).is_none()
     {
@@ -117,7 +131,10 @@ pub(super) fn is_up_to_date(node: &Node) -> bool {
     }
     let has_contact = !node.contact.is_leader_lost(LEADER_TIMEOUT) && !node.contact.is_lost();
     has_contact
-        && node.contact.leader_version().is_some_and(|leader_version| version >= leader_version)
+        && node
+            .contact
+            .leader_version()
+            .is_some_and(|leader_version| version >= leader_version)
 }
 
 /// Whether the leader has lately heard from every other broker that counts as alive. A starting node waits for that before it

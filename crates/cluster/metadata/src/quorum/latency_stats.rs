@@ -30,12 +30,24 @@ struct ReceivedReport {
 impl LatencyStats {
     /// This node's latencies, by which the cluster finds slow nodes: the stall and sync times of its slowest disk, how late its timers fire, and its quickest round trip to a voter.
     pub(super) fn local(&self, now: Duration) -> Latencies {
-        let round_trip =
-            self.round_trips.lock().values().filter_map(|latency| latency.average(now)).min();
+        let round_trip = self
+            .round_trips
+            .lock()
+            .values()
+            .filter_map(|latency| latency.average(now))
+            .min();
         let disks = self.disks.lock();
         Latencies {
-            stall: disks.iter().map(|disk| disk.stalled_for(now)).max().unwrap_or_default(),
-            sync: disks.iter().map(|disk| disk.average(now)).max().unwrap_or_default(),
+            stall: disks
+                .iter()
+                .map(|disk| disk.stalled_for(now))
+                .max()
+                .unwrap_or_default(),
+            sync: disks
+                .iter()
+                .map(|disk| disk.average(now))
+                .max()
+                .unwrap_or_default(),
             timer: self.timer.average(now).unwrap_or_default(),
             round_trip: round_trip.unwrap_or_default(),
         }
@@ -50,6 +62,12 @@ impl LatencyStats {
     }
 
     pub(super) fn record_report(&self, node: NodeId, latencies: Latencies, now: Duration) {
-        self.others.lock().insert(node, ReceivedReport { latencies, received_at: now });
+        self.others.lock().insert(
+            node,
+            ReceivedReport {
+                latencies,
+                received_at: now,
+            },
+        );
     }
 }

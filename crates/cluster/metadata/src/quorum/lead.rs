@@ -34,9 +34,14 @@ pub(super) async fn lead(node: Arc<Node>, leadership: Leadership, old_leader: Op
     let started_at = node.contact.now();
     // The voters that elected this node had not heard from the old leader for this long.
     let old_leader_heard_at = started_at.saturating_sub(PRE_VOTE_TIMEOUT);
-    node.sessions.restart(old_leader.map(|old| (old, old_leader_heard_at)));
+    node.sessions
+        .restart(old_leader.map(|old| (old, old_leader_heard_at)));
 
-    let leader_vote = WireVote { term: leadership.term, node: node.id, committed: true };
+    let leader_vote = WireVote {
+        term: leadership.term,
+        node: node.id,
+        committed: true,
+    };
     let mut pings = JoinSet::supervised(&node.env.supervisor);
     pings.spawn(demote::demote_outliers(node.clone()));
     pings.spawn(demote::step_down_if_slow(node.clone()));
@@ -46,8 +51,11 @@ pub(super) async fn lead(node: Arc<Node>, leadership: Leadership, old_leader: Op
     let mut fencing = BTreeSet::new();
     let mut is_changing_members = false;
     let mut is_searching = false;
-    let mut last_reconcile =
-        LastReconcile { finished_at: started_at, version: 0, is_running: false };
+    let mut last_reconcile = LastReconcile {
+        finished_at: started_at,
+        version: 0,
+        is_running: false,
+    };
     let inherited_index = node.last_log_id().map_or(0, |last| last.index);
     loop {
         // No ping tells the leader what it has yet to replay.
@@ -89,7 +97,8 @@ pub(super) async fn lead(node: Arc<Node>, leadership: Leadership, old_leader: Op
         if !is_changing_members && let Some(change) = due_membership_change(&node) {
             is_changing_members = true;
             // From now on this node may need others.
-            node.contact.extend_as_leader(last_majority_time(&node).or(Some(node.contact.now())));
+            node.contact
+                .extend_as_leader(last_majority_time(&node).or(Some(node.contact.now())));
             let node = node.clone();
             tasks.spawn(async move {
                 change_members(&node, change).await;
@@ -191,18 +200,34 @@ fn lost_brokers(node: &Node) -> Vec<(NodeId, i64)> {
     }
     let image = node.published.image();
     let now = node.contact.now();
-    let is_lost = |id: NodeId| node.sessions.get(id).is_some_and(|session| session.is_expired(now));
-    let alive = image.brokers().filter(|broker| !broker.fenced && broker.id != node.id);
-    alive.filter(|broker| is_lost(broker.id)).map(|broker| (broker.id, broker.epoch)).collect()
+    let is_lost = |id: NodeId| {
+        node.sessions
+            .get(id)
+            .is_some_and(|session| session.is_expired(now))
+    };
+    let alive = image
+        .brokers()
+        .filter(|broker| !broker.fenced && broker.id != node.id);
+    alive
+        .filter(|broker| is_lost(broker.id))
+        .map(|broker| (broker.id, broker.epoch))
+        .collect()
 }
 
 /// Fences a broker whose session has expired; `epoch` is its broker epoch. After a failure it pauses, so that the caller does not retry at once.
 async fn fence(node: &Node, lost_node: NodeId, epoch: i64) {
-    let problem =
-        if node.reports_hung_disk(lost_node) { "has a hung disk" } else { "does not answer" };
+    let problem = if node.reports_hung_disk(lost_node) {
+        "has a hung disk"
+    } else {
+        "does not answer"
+    };
     tracing::warn!(node = %lost_node, "this node {problem}; others take over its partitions");
-    if let Err(error) =
-        node.submit_as_leader(Operation::FenceBroker { node: lost_node, epoch }).await
+    if let Err(error) = node
+        .submit_as_leader(Operation::FenceBroker {
+            node: lost_node,
+            epoch,
+        })
+        .await
     {
         tracing::warn!(node = %lost_node, %error, "cannot fence the node yet");
         env::clock::sleep(PING_INTERVAL).await;
@@ -224,7 +249,9 @@ fn due_membership_change(node: &Node) -> Option<Change> {
     let now = node.contact.now();
     let image = node.published.image();
     let silence = |id: NodeId| {
-        node.sessions.get(id).map_or(Duration::ZERO, |session| session.silent_for(now))
+        node.sessions
+            .get(id)
+            .map_or(Duration::ZERO, |session| session.silent_for(now))
     };
     let removed = {
         let mut removed = node.removed_members.lock();
@@ -234,15 +261,22 @@ fn due_membership_change(node: &Node) -> Option<Change> {
     let has_left = |id: NodeId| {
         // Its directories stay in the image. The leader that removed it may have died before it took its vote.
         let was_registered = !image.directories(id).is_empty();
-        let silence_max =
-            if was_registered { SESSION_TIMEOUT } else { UNREGISTERED_MEMBER_TIMEOUT };
+        let silence_max = if was_registered {
+            SESSION_TIMEOUT
+        } else {
+            UNREGISTERED_MEMBER_TIMEOUT
+        };
         image.broker(id).is_none() && (removed.contains(&id) || silence(id) > silence_max)
     };
 
     let last_log_index = metrics.last_log_index.unwrap_or(0);
     let progress = metrics.replication.as_ref()?;
     let is_ready = |id: NodeId| {
-        let matched = progress.get(&id).copied().flatten().map_or(0, |matched| matched.index);
+        let matched = progress
+            .get(&id)
+            .copied()
+            .flatten()
+            .map_or(0, |matched| matched.index);
         let is_responsive = node
             .sessions
             .get(id)
@@ -251,7 +285,10 @@ fn due_membership_change(node: &Node) -> Option<Change> {
         id == node.id || (is_responsive && is_close && image.broker(id).is_some())
     };
 
-    let remaining = members.nodes().map(|(id, _)| *id).filter(|id| !has_left(*id));
+    let remaining = members
+        .nodes()
+        .map(|(id, _)| *id)
+        .filter(|id| !has_left(*id));
     let rack = |id: NodeId| image.broker(id).and_then(|broker| broker.rack.as_deref());
     let remaining: Vec<VoterCandidate<'_>> = remaining
         .map(|id| VoterCandidate {
@@ -267,15 +304,21 @@ fn due_membership_change(node: &Node) -> Option<Change> {
         return Some(ChangeMembers::ReplaceAllVoters(desired));
     }
 
-    let departed: BTreeSet<NodeId> =
-        members.learner_ids().filter(|id| *id != node.id && has_left(*id)).collect();
+    let departed: BTreeSet<NodeId> = members
+        .learner_ids()
+        .filter(|id| *id != node.id && has_left(*id))
+        .collect();
     (!departed.is_empty()).then_some(ChangeMembers::RemoveNodes(departed))
 }
 
 /// Proposes a change of the quorum's members. After a failure it pauses, so that the caller does not retry at once.
 async fn change_members(node: &Node, change: Change) {
     tracing::info!(?change, "the members of the metadata quorum change");
-    if let Err(error) = node.raft.change_membership(change, /* retain as learners */ true).await {
+    if let Err(error) = node
+        .raft
+        .change_membership(change, /* retain as learners */ true)
+        .await
+    {
         tracing::warn!(%error, "cannot change the members of the metadata quorum yet");
         env::clock::sleep(PING_INTERVAL).await;
     }

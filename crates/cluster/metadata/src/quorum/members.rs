@@ -37,12 +37,16 @@ pub(super) fn desired_voters(
 ) -> Option<BTreeSet<NodeId>> {
     let is_voter = |member: &VoterCandidate<'_>| voters.contains(&member.node);
     // A current voter stays a candidate even if it is silent, because that does no more harm than a missing one.
-    let mut candidates: Vec<&VoterCandidate<'_>> =
-        members.iter().filter(|member| member.is_ready || is_voter(member)).collect();
+    let mut candidates: Vec<&VoterCandidate<'_>> = members
+        .iter()
+        .filter(|member| member.is_ready || is_voter(member))
+        .collect();
     // A single voter is a single point of failure, so three members are three voters as soon as two of them run.
     if candidates.len() == 2 {
         candidates.extend(
-            members.iter().find(|member| member.is_down && !member.is_ready && !is_voter(member)),
+            members
+                .iter()
+                .find(|member| member.is_down && !member.is_ready && !is_voter(member)),
         );
     }
     // The largest odd number of candidates.
@@ -54,9 +58,18 @@ pub(super) fn desired_voters(
         let (best, _) = candidates.iter().enumerate().min_by_key(|(_, candidate)| {
             let is_unfit = candidate.silent_for >= VOTER_REPLACEMENT_TIMEOUT
                 || (shrinks && !candidate.is_ready);
-            let in_same_rack = chosen.iter().filter(|other| other.rack == candidate.rack).count();
+            let in_same_rack = chosen
+                .iter()
+                .filter(|other| other.rack == candidate.rack)
+                .count();
             // Prefer the leader, then healthy nodes, then emptier racks, then current voters.
-            (candidate.node != leader, is_unfit, in_same_rack, !is_voter(candidate), candidate.node)
+            (
+                candidate.node != leader,
+                is_unfit,
+                in_same_rack,
+                !is_voter(candidate),
+                candidate.node,
+            )
         })?;
         chosen.push(candidates.swap_remove(best));
     }
@@ -75,7 +88,10 @@ pub(super) fn last_majority_time(
         let mut times: Vec<Option<Duration>> = set.iter().map(|node| followed_at(*node)).collect();
         times.sort();
         // Sorted with the newest last, this is the oldest time among the newest majority.
-        times.get(times.len().checked_sub(1 + times.len() / 2)?).copied().flatten()
+        times
+            .get(times.len().checked_sub(1 + times.len() / 2)?)
+            .copied()
+            .flatten()
     });
     majority_times.min().flatten()
 }
@@ -123,7 +139,12 @@ mod tests {
 
     #[test]
     fn five_voters_from_the_fifth_node_on() {
-        let ready = |nodes: &[i32]| nodes.iter().map(|node| (*node, true, 0)).collect::<Vec<_>>();
+        let ready = |nodes: &[i32]| {
+            nodes
+                .iter()
+                .map(|node| (*node, true, 0))
+                .collect::<Vec<_>>()
+        };
         check(&[1, 2, 3], &ready(&[1, 2, 3, 4, 5]), Some(&[1, 2, 3, 4, 5]));
         check(&[1, 2, 3, 5, 6], &ready(&[1, 2, 3, 4, 5, 6, 7]), None);
 
@@ -142,10 +163,19 @@ mod tests {
 
     #[test]
     fn voters_are_spread_over_racks() {
-        let ready = |nodes: &[i32]| nodes.iter().map(|node| (*node, true, 0)).collect::<Vec<_>>();
+        let ready = |nodes: &[i32]| {
+            nodes
+                .iter()
+                .map(|node| (*node, true, 0))
+                .collect::<Vec<_>>()
+        };
         check(&[1, 10, 11], &ready(&[1, 10, 11, 20]), Some(&[1, 10, 20]));
         check(&[1, 11, 20], &ready(&[1, 10, 11, 20]), None);
-        check(&[1, 2, 3], &ready(&[1, 2, 3, 4, 10, 11, 20]), Some(&[1, 2, 10, 11, 20]));
+        check(
+            &[1, 2, 3],
+            &ready(&[1, 2, 3, 4, 10, 11, 20]),
+            Some(&[1, 2, 10, 11, 20]),
+        );
     }
 
     #[test]
@@ -154,7 +184,11 @@ mod tests {
         let two = (2, true, 0);
         let four = (4, true, 0);
         check(&[1, 2, 3], &[one, two, (3, false, 60), four], None);
-        check(&[1, 2, 3], &[one, two, (3, false, 601), four], Some(&[1, 2, 4]));
+        check(
+            &[1, 2, 3],
+            &[one, two, (3, false, 601), four],
+            Some(&[1, 2, 4]),
+        );
         check(&[1, 2, 3], &[one, two, (3, false, 601)], None);
         // Node 3 has left the cluster.
         check(&[1, 2, 3], &[one, two, four], Some(&[1, 2, 4]));

@@ -79,7 +79,10 @@ pub(super) enum Message {
     /// Asks whether the voter would elect the sender. Changes nothing.
     PreVote { last: Option<WireLogId> },
     /// Asks for a vote.
-    Vote { vote: WireVote, last: Option<WireLogId> },
+    Vote {
+        vote: WireVote,
+        last: Option<WireLogId>,
+    },
     /// Entries, as a frame of the log, or no bytes.
     Append {
         vote: WireVote,
@@ -88,12 +91,20 @@ pub(super) enum Message {
         entries: Bytes,
     },
     /// A piece of a snapshot.
-    Snapshot { vote: WireVote, position: u64, is_last: bool, chunk: Bytes },
+    Snapshot {
+        vote: WireVote,
+        position: u64,
+        is_last: bool,
+        chunk: Bytes,
+    },
     /// An operation of one of the sender's callers.
     Submit(Box<Operation>),
     /// Asks for the cluster's id and a node id, which may be proposed. The sender may found the
     /// cluster if there is none.
-    JoinRequest { node: Option<NodeId>, levels: LevelRange },
+    JoinRequest {
+        node: Option<NodeId>,
+        levels: LevelRange,
+    },
     /// Asks what a node has left of the cluster. Changes nothing.
     Probe,
     /// The sender's latencies, for a voter.
@@ -119,7 +130,11 @@ pub(super) enum Reply {
     /// To `PreVote`.
     PreVoteGranted(bool),
     /// To `Vote`.
-    Voted { vote: WireVote, granted: bool, last: Option<WireLogId> },
+    Voted {
+        vote: WireVote,
+        granted: bool,
+        last: Option<WireLogId>,
+    },
     /// To `Append`.
     Appended(Appended),
     /// To `Snapshot`.
@@ -127,11 +142,23 @@ pub(super) enum Reply {
     /// To `Submit`: the outcome, and the version of the image that has it.
     Submitted(Box<Result<(Outcome, u64), ForwardError>>),
     /// To `JoinRequest`: the sender may join.
-    Admitted { cluster_id: String, node: NodeId, identity: Option<Identity> },
+    Admitted {
+        cluster_id: String,
+        node: NodeId,
+        identity: Option<Identity>,
+    },
     /// To `JoinRequest`: the receiver's data directory is empty too. `founder` is the address of the node that it waits for.
-    Empty { address: String, process: u128, founder: Option<String> },
+    Empty {
+        address: String,
+        process: u128,
+        founder: Option<String>,
+    },
     /// To `Probe`.
-    Probed { last: Option<WireLogId>, has_leader: bool, may_vote: bool },
+    Probed {
+        last: Option<WireLogId>,
+        has_leader: bool,
+        may_vote: bool,
+    },
     /// To `Latencies`: the voter's own latencies.
     Latencies(Latencies),
 }
@@ -216,7 +243,11 @@ pub(super) enum ForwardError {
 impl From<&Vote> for WireVote {
     fn from(vote: &Vote) -> WireVote {
         let leader = vote.leader_id();
-        WireVote { term: leader.term, node: leader.node_id, committed: vote.is_committed() }
+        WireVote {
+            term: leader.term,
+            node: leader.node_id,
+            committed: vote.is_committed(),
+        }
     }
 }
 
@@ -230,7 +261,11 @@ impl From<WireVote> for Vote {
 
 impl From<LogId> for WireLogId {
     fn from(id: LogId) -> WireLogId {
-        WireLogId { term: id.leader_id.term, node: id.leader_id.node_id, index: id.index }
+        WireLogId {
+            term: id.leader_id.term,
+            node: id.leader_id.node_id,
+            index: id.index,
+        }
     }
 }
 
@@ -250,9 +285,10 @@ impl From<QuorumError> for ForwardError {
             QuorumError::Full => ForwardError::Full,
             QuorumError::Rejected(rejection) => ForwardError::Rejected(rejection),
             QuorumError::NotUpgraded { level } => ForwardError::NotUpgraded(level),
-            QuorumError::TooLarge { bytes, bytes_max } => {
-                ForwardError::TooLarge { bytes: to_u64(bytes), bytes_max: to_u64(bytes_max) }
-            }
+            QuorumError::TooLarge { bytes, bytes_max } => ForwardError::TooLarge {
+                bytes: to_u64(bytes),
+                bytes_max: to_u64(bytes_max),
+            },
             QuorumError::Unconfirmed { reason } => ForwardError::Unconfirmed(reason),
             other => ForwardError::Unconfirmed(other.to_string()),
         }
@@ -267,9 +303,10 @@ impl From<ForwardError> for QuorumError {
             ForwardError::Full => QuorumError::Full,
             ForwardError::Rejected(rejection) => QuorumError::Rejected(rejection),
             ForwardError::NotUpgraded(level) => QuorumError::NotUpgraded { level },
-            ForwardError::TooLarge { bytes, bytes_max } => {
-                QuorumError::TooLarge { bytes: to_usize(bytes), bytes_max: to_usize(bytes_max) }
-            }
+            ForwardError::TooLarge { bytes, bytes_max } => QuorumError::TooLarge {
+                bytes: to_usize(bytes),
+                bytes_max: to_usize(bytes_max),
+            },
             ForwardError::Unconfirmed(reason) => QuorumError::Unconfirmed { reason },
         }
     }
@@ -291,10 +328,18 @@ impl Envelope {
 
 impl Reply {
     pub(super) fn with_sender_state(self, stamp: SenderState) -> Response {
-        Response { reply: self, sender_state: Some(stamp), levels: LevelRange::SUPPORTED }
+        Response {
+            reply: self,
+            sender_state: Some(stamp),
+            levels: LevelRange::SUPPORTED,
+        }
     }
 
     pub(super) fn without_sender_state(self) -> Response {
-        Response { reply: self, sender_state: None, levels: LevelRange::SUPPORTED }
+        Response {
+            reply: self,
+            sender_state: None,
+            levels: LevelRange::SUPPORTED,
+        }
     }
 }

@@ -32,7 +32,9 @@ impl Node {
     /// Returns once another node is or was a member.
     pub(super) async fn until_in_cluster(&self) {
         while self.is_alone.load(std::sync::atomic::Ordering::Acquire) {
-            self.published.wait_for_version(self.published.image().version() + 1).await;
+            self.published
+                .wait_for_version(self.published.image().version() + 1)
+                .await;
         }
     }
 
@@ -56,19 +58,26 @@ impl Node {
     pub(super) fn compare_latencies(&self) -> LatencyComparison {
         let image = self.published.image();
         // The image of a starting node may lack members.
-        let reports = self.other_nodes().into_iter().chain([self.id]).map(|node| NodeReport {
-            node,
-            rack: image.broker(node).and_then(|broker| broker.rack.clone()),
-            is_voter: self.is_voter(node),
-            is_serving: image.is_alive(node)
-                && image.service_state(node) == ServiceState::Serving
-                && image.unwritable_directories(node).is_empty(),
-            is_demoted: image.demotion(node).is_some(),
-            latencies: self.latencies_of(node),
-        });
+        let reports = self
+            .other_nodes()
+            .into_iter()
+            .chain([self.id])
+            .map(|node| NodeReport {
+                node,
+                rack: image.broker(node).and_then(|broker| broker.rack.clone()),
+                is_voter: self.is_voter(node),
+                is_serving: image.is_alive(node)
+                    && image.service_state(node) == ServiceState::Serving
+                    && image.unwritable_directories(node).is_empty(),
+                is_demoted: image.demotion(node).is_some(),
+                latencies: self.latencies_of(node),
+            });
         let reports =
             reports.filter(|report| report.is_voter || image.broker(report.node).is_some());
-        LatencyComparison { reports: reports.collect(), limits: *self.latencies.limits.lock() }
+        LatencyComparison {
+            reports: reports.collect(),
+            limits: *self.latencies.limits.lock(),
+        }
     }
 }
 
@@ -82,7 +91,11 @@ pub(super) async fn run(node: Arc<Node>) {
         while let Some(Ok(voter)) = exchanges.try_join_next() {
             in_flight.retain(|other| *other != voter);
         }
-        for voter in node.other_nodes().into_iter().filter(|other| node.is_voter(*other)) {
+        for voter in node
+            .other_nodes()
+            .into_iter()
+            .filter(|other| node.is_voter(*other))
+        {
             if !in_flight.contains(&voter) {
                 in_flight.push(voter);
                 exchanges.spawn(exchange_latencies(node.clone(), voter));

@@ -53,7 +53,10 @@ impl RaftNetworkFactory<Types> for Network {
     type Network = RaftClient;
 
     async fn new_client(&mut self, target: NodeId, _: &Voter) -> RaftClient {
-        RaftClient { peers: self.0.clone(), target }
+        RaftClient {
+            peers: self.0.clone(),
+            target,
+        }
     }
 }
 
@@ -67,7 +70,9 @@ impl RaftClient {
 }
 
 fn unexpected_reply() -> Unreachable {
-    Unreachable::new(&PeerError::RejectedByPeer("the answer does not fit the request".to_owned()))
+    Unreachable::new(&PeerError::RejectedByPeer(
+        "the answer does not fit the request".to_owned(),
+    ))
 }
 
 /// Converts the vote in a voter's response for openraft. A node collects votes before openraft starts an election, so a voter can hold a later vote for this very node. openraft would adopt that vote and go on leading without having won its term, so such a vote is attributed to nobody.
@@ -142,7 +147,11 @@ impl RaftNetwork<Types> for RaftClient {
                     is_last,
                     chunk: content.slice_ref(chunk),
                 };
-                let timeout = if is_last { INSTALL_TIMEOUT } else { STORE_TIMEOUT };
+                let timeout = if is_last {
+                    INSTALL_TIMEOUT
+                } else {
+                    STORE_TIMEOUT
+                };
                 let Reply::SnapshotTaken { vote: peer_vote } =
                     client.call(message, timeout).await?
                 else {
@@ -155,7 +164,10 @@ impl RaftNetwork<Types> for RaftClient {
                 }
                 position += u64::try_from(chunk.len()).unwrap_or(0);
             }
-            Ok(SnapshotResponse::new(response_vote(WireVote::from(&vote), last_vote)))
+            Ok(SnapshotResponse::new(response_vote(
+                WireVote::from(&vote),
+                last_vote,
+            )))
         };
 
         tokio::select! {
@@ -171,8 +183,15 @@ impl RaftNetwork<Types> for RaftClient {
     ) -> Result<VoteResponse<NodeId>, RpcError<RaftError<NodeId>>> {
         let vote = WireVote::from(&request.vote);
         let last = request.last_log_id.map(WireLogId::from);
-        match self.call(Message::Vote { vote, last }, STORE_TIMEOUT).await? {
-            Reply::Voted { vote: peer_vote, granted, last } => Ok(VoteResponse::new(
+        match self
+            .call(Message::Vote { vote, last }, STORE_TIMEOUT)
+            .await?
+        {
+            Reply::Voted {
+                vote: peer_vote,
+                granted,
+                last,
+            } => Ok(VoteResponse::new(
                 response_vote(vote, peer_vote),
                 last.map(LogId::from),
                 granted,

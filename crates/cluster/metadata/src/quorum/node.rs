@@ -127,9 +127,14 @@ impl Leadership {
         let is_leader = metrics.state.is_leader() && metrics.current_leader == Some(metrics.id);
         Leadership {
             term: metrics.vote.leader_id().term,
-            leader: metrics.current_leader.filter(|leader| is_leader || *leader != metrics.id),
+            leader: metrics
+                .current_leader
+                .filter(|leader| is_leader || *leader != metrics.id),
             is_leader,
-            is_voter: metrics.membership_config.voter_ids().any(|voter| voter == metrics.id),
+            is_voter: metrics
+                .membership_config
+                .voter_ids()
+                .any(|voter| voter == metrics.id),
         }
     }
 }
@@ -142,7 +147,9 @@ impl Node {
     /// Whether this node has to assume that it founded its cluster by mistake, if another cluster takes it for a member. A cluster
     /// that has ever had a second node never does.
     pub(super) fn yields_to_other_cluster(&self) -> bool {
-        let is_new = self.probation_end.is_some_and(|end| self.contact.now() < end);
+        let is_new = self
+            .probation_end
+            .is_some_and(|end| self.contact.now() < end);
         self.is_alone.load(Ordering::Acquire) && (self.expects_others || is_new)
     }
 
@@ -156,7 +163,12 @@ impl Node {
 
     /// Members and registered brokers, without this node.
     pub(super) fn other_nodes(&self) -> BTreeSet<NodeId> {
-        let members = self.raft.server_metrics().borrow().membership_config.clone();
+        let members = self
+            .raft
+            .server_metrics()
+            .borrow()
+            .membership_config
+            .clone();
         let mut others: BTreeSet<NodeId> = members.nodes().map(|(node, _)| *node).collect();
         others.extend(self.published.image().brokers().map(|broker| broker.id));
         others.remove(&self.id);
@@ -165,12 +177,20 @@ impl Node {
 
     /// Notes that another node may act on this version of the metadata.
     pub(super) fn record_peer_version(&self, version: u64) {
-        self.announcements.record(version, self.published.image().version(), self.contact.now());
+        self.announcements.record(
+            version,
+            self.published.image().version(),
+            self.contact.now(),
+        );
     }
 
     /// The last entry of this node's log.
     pub(super) fn last_log_id(&self) -> Option<WireLogId> {
-        self.raft.data_metrics().borrow().last_log.map(WireLogId::from)
+        self.raft
+            .data_metrics()
+            .borrow()
+            .last_log
+            .map(WireLogId::from)
     }
 
     /// Returns an error if the quorum can no longer write on this node.
@@ -193,7 +213,12 @@ impl Node {
     }
 
     pub(super) fn is_voter(&self, node: NodeId) -> bool {
-        self.raft.server_metrics().borrow().membership_config.voter_ids().any(|voter| voter == node)
+        self.raft
+            .server_metrics()
+            .borrow()
+            .membership_config
+            .voter_ids()
+            .any(|voter| voter == node)
     }
 
     /// If this node leads, removes a node that has just been unregistered from the voters. Waits for that up to
@@ -211,15 +236,20 @@ impl Node {
         self.sessions.changed.notify_one();
         let mut metrics = self.raft.server_metrics();
         let removal = metrics.wait_for(|current| {
-            current.membership_config.voter_ids().all(|voter| voter != removed)
+            current
+                .membership_config
+                .voter_ids()
+                .all(|voter| voter != removed)
         });
         env::clock::timeout(VOTER_REMOVAL_TIMEOUT, async { removal.await.is_ok() }).await;
     }
 
     /// Where to find the leader, for a node that asks.
     pub(super) fn known_leader(&self) -> Option<(NodeId, String)> {
-        let leader =
-            self.leadership().leader.filter(|_| !self.contact.is_leader_lost(LEADER_TIMEOUT))?;
+        let leader = self
+            .leadership()
+            .leader
+            .filter(|_| !self.contact.is_leader_lost(LEADER_TIMEOUT))?;
         Some((leader, self.peers.address(leader)?))
     }
 
@@ -240,7 +270,10 @@ impl Node {
             is_forwarded: routing == Routing::LocalOnly,
             may_have_effect: false,
         };
-        queue.send(submission).await.map_err(|_| QuorumError::Stopped)?;
+        queue
+            .send(submission)
+            .await
+            .map_err(|_| QuorumError::Stopped)?;
         outcome.await.unwrap_or(Err(QuorumError::Stopped))
     }
 
@@ -280,7 +313,10 @@ impl Node {
         &self,
         operation: Operation,
     ) -> Result<Outcome, QuorumError> {
-        Ok(self.submit_as_leader_with(operation, self.validity()).await?.0)
+        Ok(self
+            .submit_as_leader_with(operation, self.validity())
+            .await?
+            .0)
     }
 
     /// Submits an operation that only this node may decide, as the quorum's leader. Returns its outcome, and the metadata version that includes it. `validity` limits how late it may still take effect.
@@ -390,9 +426,9 @@ impl Submission {
             QuorumError::NoLeader { reason } if self.may_have_effect => {
                 QuorumError::Unconfirmed { reason }
             }
-            QuorumError::Rejected(rejection) if self.may_have_effect => {
-                QuorumError::Unconfirmed { reason: rejection.to_string() }
-            }
+            QuorumError::Rejected(rejection) if self.may_have_effect => QuorumError::Unconfirmed {
+                reason: rejection.to_string(),
+            },
             error => error,
         });
         let _ = self.reply.send(result);

@@ -31,15 +31,23 @@ pub(super) async fn ensure_no_old_nodes(
     files: &StoredFiles,
     config: &QuorumConfig,
 ) -> Result<(), QuorumError> {
-    let Some(mut others) = old_members(files, &config.node_listener) else { return Ok(()) };
+    let Some(mut others) = old_members(files, &config.node_listener) else {
+        return Ok(());
+    };
     others.remove(&node);
 
     // The probe is anonymous, because only the way in which a node accepts the connection matters.
-    let sender = LocalIdentity { node: None, address: String::new(), cluster_id: String::new() };
+    let sender = LocalIdentity {
+        node: None,
+        address: String::new(),
+        cluster_id: String::new(),
+    };
     let addresses = Addresses::new(sender, Default::default(), String::new());
     let link = Peers::new(env.clone(), addresses, None).link;
     let probe = Envelope::anonymous(Message::Probe);
-    let probes = others.values().map(|address| link.call_address(address, &probe, PROBE_TIMEOUT));
+    let probes = others
+        .values()
+        .map(|address| link.call_address(address, &probe, PROBE_TIMEOUT));
 
     for outcome in join_all(Vec::from_iter(probes)).await {
         if let Err(CallError::NotSent(cause @ FailureCause::OldRelease(_))) = outcome {
@@ -66,11 +74,15 @@ fn old_members(files: &StoredFiles, node_listener: &str) -> Option<BTreeMap<Node
     }
 
     for entry in &files.log.entries {
-        let EntryPayload::Normal(batch) = &entry.payload else { continue };
+        let EntryPayload::Normal(batch) = &entry.payload else {
+            continue;
+        };
         for record in batch.records.iter() {
             match record {
                 MetadataRecord::Level(level) if *level >= Level::OLDEST => return None,
-                MetadataRecord::RegisterBroker { node, endpoints, .. } => {
+                MetadataRecord::RegisterBroker {
+                    node, endpoints, ..
+                } => {
                     let address = addresses::inter_node_address(endpoints, node_listener);
                     members.extend(address.map(|address| (*node, address)));
                 }
@@ -92,5 +104,7 @@ pub fn reject_old_node(message: &[u8]) -> Option<Vec<u8>> {
 
     // Those releases begin a quorum message with its format version.
     let is_quorum_message = matches!(message.first(), Some(1 | 2));
-    postcard::to_extend(REASON, vec![VERSION, REFUSED]).ok().filter(|_| is_quorum_message)
+    postcard::to_extend(REASON, vec![VERSION, REFUSED])
+        .ok()
+        .filter(|_| is_quorum_message)
 }

@@ -55,7 +55,11 @@ impl StoredFiles {
         let snapshot = snapshot::read_newest(disk, dir)?;
         let log = recovery::recover(disk, dir)?;
         check_consistent(dir, vote.as_ref(), snapshot.as_ref(), &log)?;
-        Ok(StoredFiles { vote, snapshot, log })
+        Ok(StoredFiles {
+            vote,
+            snapshot,
+            log,
+        })
     }
 }
 
@@ -64,7 +68,11 @@ impl OpenedFiles {
     pub(super) fn open(
         env: &Env,
         dir: &Path,
-        StoredFiles { vote, snapshot, log }: StoredFiles,
+        StoredFiles {
+            vote,
+            snapshot,
+            log,
+        }: StoredFiles,
         config: &QuorumConfig,
     ) -> Result<OpenedFiles, QuorumError> {
         let disk = &*env.disk;
@@ -104,8 +112,12 @@ impl OpenedFiles {
         let is_alone = Arc::new(AtomicBool::new(false));
         Ok(OpenedFiles {
             log_store_is_empty: log.last_log_id().is_none() && state.last_log_id.is_none(),
-            members: log.last_membership().unwrap_or_else(|| state.voters.clone()),
-            last_leader: vote.filter(|vote| vote.committed).map(|vote| vote.leader_id.node_id),
+            members: log
+                .last_membership()
+                .unwrap_or_else(|| state.voters.clone()),
+            last_leader: vote
+                .filter(|vote| vote.committed)
+                .map(|vote| vote.leader_id.node_id),
             log: LogStore::new(
                 writer.clone(),
                 log,
@@ -132,7 +144,9 @@ fn check_consistent(
     snapshot: Option<&Snapshot>,
     log: &recovery::RecoveredLog,
 ) -> Result<(), FileError> {
-    let snapshot_end = snapshot.and_then(|snapshot| snapshot.last_log_id).map(|last| last.index);
+    let snapshot_end = snapshot
+        .and_then(|snapshot| snapshot.last_log_id)
+        .map(|last| last.index);
     let log_start = log.purged.map(|purged| purged.index);
     if log_start > snapshot_end {
         let reason = format!(

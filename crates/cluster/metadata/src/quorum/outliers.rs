@@ -60,9 +60,13 @@ impl LatencyComparison {
 
     /// The kind of latency in which a node is much slower than a majority of the others, if there is one. The latencies of a node that is demoted for slowness count double, so it has to be clearly faster again to recover.
     fn symptom_of(&self, report: &NodeReport) -> Option<Symptom> {
-        let latencies = report
-            .latencies
-            .map(|latencies| if report.is_demoted { latencies.doubled() } else { latencies })?;
+        let latencies = report.latencies.map(|latencies| {
+            if report.is_demoted {
+                latencies.doubled()
+            } else {
+                latencies
+            }
+        })?;
         latencies.symptoms(self.limits).find(|symptom| {
             self.can_spare(report, |other| other.is_much_faster(latencies, *symptom))
                 // Two racks may be two sites, which are far apart on purpose.
@@ -75,7 +79,12 @@ impl LatencyComparison {
         let can_take_over = |other: &NodeReport| {
             other.node != spared.node && other.is_serving && !other.is_demoted && is_fast(other)
         };
-        2 * self.reports.iter().filter(|other| can_take_over(other)).count() > self.reports.len()
+        2 * self
+            .reports
+            .iter()
+            .filter(|other| can_take_over(other))
+            .count()
+            > self.reports.len()
             && self.is_majority(can_take_over)
     }
 
@@ -152,7 +161,10 @@ impl OutlierDetector {
                             || !comparison.can_spare(report, |_| true))
                 }
             };
-            change = change.or(is_due.then_some(DemotionChange { node: report.node, symptom }));
+            change = change.or(is_due.then_some(DemotionChange {
+                node: report.node,
+                symptom,
+            }));
         }
         change
     }

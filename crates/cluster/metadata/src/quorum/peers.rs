@@ -81,7 +81,13 @@ impl Peers {
     ) -> Peers {
         let addresses = Arc::new(addresses);
         let link = Link::new(env.clone(), addresses.local.node, addresses.clone());
-        Peers { env, link, addresses, data_dir, states: Mutex::default() }
+        Peers {
+            env,
+            link,
+            addresses,
+            data_dir,
+            states: Mutex::default(),
+        }
     }
 
     /// Notes what a message or a reply of a node has shown.
@@ -92,16 +98,25 @@ impl Peers {
 
     /// What this node has lately heard from another.
     pub(super) fn reachability(&self, node: NodeId) -> Reachability {
-        let last = self.states.lock().get(&node).and_then(|state| state.reach.clone());
+        let last = self
+            .states
+            .lock()
+            .get(&node)
+            .and_then(|state| state.reach.clone());
         let is_recent = |(_, recorded_at): &(Reachability, Duration)| {
             self.env.clock.monotonic() < *recorded_at + REACHABILITY_TTL
         };
-        last.filter(is_recent).map_or(Reachability::Silent, |(reach, _)| reach)
+        last.filter(is_recent)
+            .map_or(Reachability::Silent, |(reach, _)| reach)
     }
 
     /// The highest level that a node knew in its last reply.
     pub(super) fn level(&self, node: NodeId) -> Level {
-        self.states.lock().get(&node).and_then(|state| state.level).unwrap_or(Level::OLDEST)
+        self.states
+            .lock()
+            .get(&node)
+            .and_then(|state| state.level)
+            .unwrap_or(Level::OLDEST)
     }
 
     /// The nodes that have lately called or answered.
@@ -110,7 +125,10 @@ impl Peers {
         nodes
             .into_iter()
             .filter(|node| {
-                matches!(self.reachability(*node), Reachability::Answers | Reachability::CatchesUp)
+                matches!(
+                    self.reachability(*node),
+                    Reachability::Answers | Reachability::CatchesUp
+                )
             })
             .collect()
     }
@@ -128,7 +146,11 @@ impl Peers {
             let is_other = |node: &NodeId| Some(*node) != self.addresses.local.node;
             let mut verifiers: BTreeSet<NodeId> = members.voter_ids().filter(is_other).collect();
             if verifiers.is_empty() {
-                verifiers = members.nodes().map(|(node, _)| *node).filter(is_other).collect();
+                verifiers = members
+                    .nodes()
+                    .map(|(node, _)| *node)
+                    .filter(is_other)
+                    .collect();
             }
             data_dir.set_copy_verifiers(verifiers);
         }
@@ -152,7 +174,8 @@ impl Peers {
         message: Message,
         timeout: Duration,
     ) -> Result<Reply, PeerError> {
-        self.call_with(node, message, self.link.validity(timeout)).await
+        self.call_with(node, message, self.link.validity(timeout))
+            .await
     }
 
     /// Sends a quorum message to `node` and waits for the reply. `validity` limits how late the message may still take effect.
@@ -162,12 +185,16 @@ impl Peers {
         message: Message,
         validity: Validity,
     ) -> Result<Reply, PeerError> {
-        let response =
-            self.link.call_with(node, &self.envelope(Some(node), message), validity).await;
+        let response = self
+            .link
+            .call_with(node, &self.envelope(Some(node), message), validity)
+            .await;
         if let Err(CallError::NotSent(FailureCause::OldRelease(_))) = response {
             self.record_reachability(node, Reachability::RunsOldRelease);
         }
-        self.process_response(Some(node), response?, || self.address(node).unwrap_or_default())
+        self.process_response(Some(node), response?, || {
+            self.address(node).unwrap_or_default()
+        })
     }
 
     /// Sends a quorum message to whichever node listens at `address`, and waits for the reply.
@@ -177,8 +204,10 @@ impl Peers {
         message: Message,
         timeout: Duration,
     ) -> Result<Reply, PeerError> {
-        let response =
-            self.link.call_address(address, &self.envelope(None, message), timeout).await?;
+        let response = self
+            .link
+            .call_address(address, &self.envelope(None, message), timeout)
+            .await?;
         self.process_response(None, response, || address.to_owned())
     }
 
@@ -186,7 +215,11 @@ impl Peers {
     fn process_response(
         &self,
         node: Option<NodeId>,
-        Response { reply, sender_state, levels }: Response,
+        Response {
+            reply,
+            sender_state,
+            levels,
+        }: Response,
         address: impl FnOnce() -> String,
     ) -> Result<Reply, PeerError> {
         if let Reply::Failed { reason } = reply {

@@ -24,9 +24,11 @@ impl Sessions {
         let members = metrics.membership_config.nodes().map(|(id, _)| {
             let stored_index = match &metrics.replication {
                 _ if *id == node.id => metrics.last_log_index,
-                Some(progress) => {
-                    progress.get(id).copied().flatten().map(|stored_index| stored_index.index)
-                }
+                Some(progress) => progress
+                    .get(id)
+                    .copied()
+                    .flatten()
+                    .map(|stored_index| stored_index.index),
                 None => None,
             };
             let silent_for = match self.get(*id) {
@@ -36,7 +38,10 @@ impl Sessions {
             };
             MemberStatus {
                 node: *id,
-                is_voter: metrics.membership_config.voter_ids().any(|voter| voter == *id),
+                is_voter: metrics
+                    .membership_config
+                    .voter_ids()
+                    .any(|voter| voter == *id),
                 stored: stored_index,
                 heard_ms_ago: silent_for
                     .map(|ago| u64::try_from(ago.as_millis()).unwrap_or(u64::MAX)),
@@ -87,8 +92,10 @@ pub(super) async fn ping_peer(node: Arc<Node>, peer: NodeId, leader_vote: WireVo
                     continue;
                 }
 
-                let is_first =
-                    node.sessions.get(peer).is_some_and(|session| session.last_response.is_none());
+                let is_first = node
+                    .sessions
+                    .get(peer)
+                    .is_some_and(|session| session.last_response.is_none());
                 let countable_vote =
                     (node.peers.reachability(peer) == Reachability::Answers).then_some(leader_vote);
                 let was_unreachable = node.sessions.record_pong(
@@ -158,11 +165,19 @@ pub(super) fn last_majority_time(node: &Node) -> Option<Duration> {
 
 /// The latest time at which a majority of the voters was known to follow this leader, counting only those that pass `is_counted`. `None` if there was none.
 fn last_majority_time_among(node: &Node, is_counted: impl Fn(NodeId) -> bool) -> Option<Duration> {
-    let members = node.raft.server_metrics().borrow().membership_config.clone();
+    let members = node
+        .raft
+        .server_metrics()
+        .borrow()
+        .membership_config
+        .clone();
     let now = node.contact.now();
     members::last_majority_time(members.membership().get_joint_config(), |voter| {
-        let followed_at =
-            if voter == node.id { Some(now) } else { node.sessions.get(voter)?.followed_at() };
+        let followed_at = if voter == node.id {
+            Some(now)
+        } else {
+            node.sessions.get(voter)?.followed_at()
+        };
         followed_at.filter(|_| is_counted(voter))
     })
 }

@@ -97,13 +97,19 @@ impl PublishedImage {
         for observer in &observers.synchronous {
             observer.changed(change);
         }
-        observers.watches.retain(|watch| watch.send(change.clone()).is_ok());
+        observers
+            .watches
+            .retain(|watch| watch.send(change.clone()).is_ok());
         self.observed_version.send_replace(change.image.version());
     }
 
     /// Returns when all observers have seen this version.
     pub(crate) async fn wait_for_version(&self, version: u64) {
-        let _ = self.observed_version.subscribe().wait_for(|observed| *observed >= version).await;
+        let _ = self
+            .observed_version
+            .subscribe()
+            .wait_for(|observed| *observed >= version)
+            .await;
     }
 
     /// Registers an observer and returns the image that its first change applies to.
@@ -117,7 +123,10 @@ impl PublishedImage {
         let (sender, changes) = mpsc::unbounded_channel();
         let mut observers = self.observers.lock();
         observers.watches.push(sender);
-        Watch { image: self.image(), changes }
+        Watch {
+            image: self.image(),
+            changes,
+        }
     }
 
     /// Drops all observers, which ends all watches.

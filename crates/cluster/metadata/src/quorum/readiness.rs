@@ -77,8 +77,11 @@ impl Quorum {
             == 0
         {
             let address = self.inner.node.peers.local_address();
-            let voter =
-                if address.is_empty() { Voter::default() } else { addresses::parse_voter(address) };
+            let voter = if address.is_empty() {
+                Voter::default()
+            } else {
+                addresses::parse_voter(address)
+            };
             raft.initialize(BTreeMap::from([(node, voter)]))
                 .await
                 .map_err(|error| open_error(error.to_string()))?;
@@ -87,14 +90,19 @@ impl Quorum {
         }
 
         raft.wait(Some(START_TIMEOUT))
-            .metrics(|metrics| metrics.current_leader == Some(node), "this node leads")
+            .metrics(
+                |metrics| metrics.current_leader == Some(node),
+                "this node leads",
+            )
             .await
             .map_err(|error| open_error(error.to_string()))?;
         if !stored.is_new {
             // Committing an entry in this term also commits and replays everything before it.
             // No image has this base version, so replay skips the batch.
             let empty_batch = Batch::new(u64::MAX, Arc::default());
-            raft.client_write(empty_batch).await.map_err(|error| open_error(error.to_string()))?;
+            raft.client_write(empty_batch)
+                .await
+                .map_err(|error| open_error(error.to_string()))?;
         }
         self.bootstrap().await
     }
@@ -109,7 +117,12 @@ impl Quorum {
 
         // The directory counts as `Lost` once a caller has shown it to be an old copy.
         if node.data_dir.trust() != DirectoryTrust::Lost {
-            return self.lead_alone(StoredState { is_new: false, was_leader: false }).await;
+            return self
+                .lead_alone(StoredState {
+                    is_new: false,
+                    was_leader: false,
+                })
+                .await;
         }
 
         node.is_alone.store(false, Ordering::Release);
@@ -122,9 +135,18 @@ impl Quorum {
         if self.image().cluster_id().is_empty() {
             let random = &self.inner.node.env.random;
             let random_id = || base64url(uuid::Builder::from_random_bytes(random.id()).into_uuid());
-            let cluster_id = self.inner.config.cluster_id.clone().unwrap_or_else(random_id);
+            let cluster_id = self
+                .inner
+                .config
+                .cluster_id
+                .clone()
+                .unwrap_or_else(random_id);
             let features = self.inner.config.features.clone();
-            self.submit(Operation::Bootstrap { cluster_id, features }).await?;
+            self.submit(Operation::Bootstrap {
+                cluster_id,
+                features,
+            })
+            .await?;
         } else if self.image().level() < Level::NEWEST {
             match self.submit(Operation::Upgrade(Level::NEWEST)).await {
                 // On a full disk, a later start does the upgrade.

@@ -39,19 +39,27 @@ pub struct Survivors {
 }
 
 fn reject_recovery<T>(reason: impl Into<String>) -> Result<T, QuorumError> {
-    Err(QuorumError::NotRecovered { reason: reason.into() })
+    Err(QuorumError::NotRecovered {
+        reason: reason.into(),
+    })
 }
 
 /// Asks all nodes which of them are left, and which has the newest metadata. Fails if the cluster can go on by itself.
 pub(super) async fn find_survivors(node: &Arc<Node>) -> Result<Survivors, QuorumError> {
     node.check_running()?;
-    let others: BTreeSet<NodeId> =
-        node.other_nodes().union(&node.peers.recently_reachable()).copied().collect();
+    let others: BTreeSet<NodeId> = node
+        .other_nodes()
+        .union(&node.peers.recently_reachable())
+        .copied()
+        .collect();
     let mut probes = JoinSet::new();
     for &other in &others {
         let node = node.clone();
         probes.spawn(async move {
-            (other, node.peers.call(other, Message::Probe, PROBE_TIMEOUT).await)
+            (
+                other,
+                node.peers.call(other, Message::Probe, PROBE_TIMEOUT).await,
+            )
         });
     }
 
@@ -60,13 +68,23 @@ pub(super) async fn find_survivors(node: &Arc<Node>) -> Result<Survivors, Quorum
         BTreeMap::from([(node.id, (node.last_log_id(), node.data_dir.may_vote()))]);
     let mut has_any_leader = node.has_leader();
     for (other, reply) in replies {
-        if let Ok(Reply::Probed { last: last_log_id, has_leader, may_vote }) = reply {
+        if let Ok(Reply::Probed {
+            last: last_log_id,
+            has_leader,
+            may_vote,
+        }) = reply
+        {
             responders.insert(other, (last_log_id, may_vote));
             has_any_leader |= has_leader;
         }
     }
 
-    let members = node.raft.server_metrics().borrow().membership_config.clone();
+    let members = node
+        .raft
+        .server_metrics()
+        .borrow()
+        .membership_config
+        .clone();
     let is_majority = |voters: &BTreeSet<NodeId>| {
         2 * voters
             .iter()
@@ -85,7 +103,10 @@ pub(super) async fn find_survivors(node: &Arc<Node>) -> Result<Survivors, Quorum
 
     match responders.iter().max_by_key(|(id, rank)| (**rank, **id)) {
         Some((&newest, (Some(_), _))) => Ok(Survivors {
-            gone: others.into_iter().filter(|other| !responders.contains_key(other)).collect(),
+            gone: others
+                .into_iter()
+                .filter(|other| !responders.contains_key(other))
+                .collect(),
             nodes: responders.into_keys().collect(),
             newest,
         }),
@@ -103,7 +124,11 @@ pub(super) async fn recover(node: &Arc<Node>, confirmed: &[NodeId]) -> Result<()
     }
 
     // The forced entries need a term above all that this node has seen.
-    let term = node.leadership().term.max(node.last_log_id().map_or(0, |last| last.term)) + 1;
+    let term = node
+        .leadership()
+        .term
+        .max(node.last_log_id().map_or(0, |last| last.term))
+        + 1;
     // Commit whatever the log holds, so that the recovery is decided on the newest metadata.
     force_append(node, term, vec![EntryPayload::Blank]).await?;
     let image = node.published.image();
@@ -111,10 +136,18 @@ pub(super) async fn recover(node: &Arc<Node>, confirmed: &[NodeId]) -> Result<()
     let records = crate::decide::recovery::recovery_records(&image, &NodeList::from(confirmed), id);
     let bytes = records_len(&records);
     if bytes > ENTRY_BYTES_MAX {
-        return Err(QuorumError::TooLarge { bytes, bytes_max: ENTRY_BYTES_MAX });
+        return Err(QuorumError::TooLarge {
+            bytes,
+            bytes_max: ENTRY_BYTES_MAX,
+        });
     }
 
-    let address = |id: &NodeId| (*id, parse_voter(&node.peers.address(*id).unwrap_or_default()));
+    let address = |id: &NodeId| {
+        (
+            *id,
+            parse_voter(&node.peers.address(*id).unwrap_or_default()),
+        )
+    };
     let members: BTreeMap<_, _> = confirmed.iter().map(address).collect();
     let entries = vec![
         EntryPayload::Normal(Batch::new(image.version(), Arc::new(records))),
@@ -124,7 +157,9 @@ pub(super) async fn recover(node: &Arc<Node>, confirmed: &[NodeId]) -> Result<()
     node.data_dir
         .confirm(Confirmation::Recovery)
         .await
-        .map_err(|error| QuorumError::Storage { reason: error.to_string() })?;
+        .map_err(|error| QuorumError::Storage {
+            reason: error.to_string(),
+        })?;
     tracing::warn!(survivors = ?confirmed, gone = ?current.gone, "the cluster was recovered without its majority");
     Ok(node.raft.trigger().elect().await?)
 }
@@ -137,12 +172,19 @@ async fn force_append(
 ) -> Result<(), QuorumError> {
     let previous = node.last_log_id().map(LogId::from);
     let first_index = previous.map_or(0, |last| last.index + 1);
-    let entry = |(index, payload)| Entry { log_id: log_id(term, NOBODY, index), payload };
+    let entry = |(index, payload)| Entry {
+        log_id: log_id(term, NOBODY, index),
+        payload,
+    };
     let entries: Vec<Entry> = (first_index..).zip(payloads).map(entry).collect();
     let last = entries.last().map(|entry| entry.log_id);
     let vote = Vote::new_committed(term, NOBODY);
-    let request =
-        AppendEntriesRequest { vote, prev_log_id: previous, entries, leader_commit: last };
+    let request = AppendEntriesRequest {
+        vote,
+        prev_log_id: previous,
+        entries,
+        leader_commit: last,
+    };
 
     match node.raft.append_entries(request).await {
         Ok(AppendEntriesResponse::Success) => {}
@@ -151,10 +193,20 @@ async fn force_append(
                 "a leader has called meanwhile; look at 'walser cluster status'",
             );
         }
-        Err(error) => return Err(QuorumError::Storage { reason: error.to_string() }),
+        Err(error) => {
+            return Err(QuorumError::Storage {
+                reason: error.to_string(),
+            });
+        }
     }
 
     let is_replayed = |metrics: &openraft::RaftMetrics<NodeId, _>| metrics.last_applied >= last;
-    let replayed = node.raft.wait(None).metrics(is_replayed, "the recovery is replayed").await;
-    replayed.map(drop).map_err(|error| QuorumError::Storage { reason: error.to_string() })
+    let replayed = node
+        .raft
+        .wait(None)
+        .metrics(is_replayed, "the recovery is replayed")
+        .await;
+    replayed.map(drop).map_err(|error| QuorumError::Storage {
+        reason: error.to_string(),
+    })
 }

@@ -21,26 +21,39 @@ pub(super) struct Removals {
 impl Removals {
     pub(super) fn observe(env: &Env, published: &PublishedImage) -> Arc<Removals> {
         let live = Mutex::new(live_nodes(&published.image()));
-        let removals = Arc::new(Removals { env: env.clone(), live, last_at: Mutex::default() });
+        let removals = Arc::new(Removals {
+            env: env.clone(),
+            live,
+            last_at: Mutex::default(),
+        });
         published.observe(removals.clone());
         removals
     }
 
     /// The time since the last removal of a live node.
     pub(super) fn elapsed(&self) -> Option<Duration> {
-        self.last_at.lock().map(|removed_at| self.env.clock.monotonic().saturating_sub(removed_at))
+        self.last_at
+            .lock()
+            .map(|removed_at| self.env.clock.monotonic().saturating_sub(removed_at))
     }
 }
 
 impl Observer for Removals {
     fn changed(&self, change: &Change) {
         let before = std::mem::replace(&mut *self.live.lock(), live_nodes(&change.image));
-        if before.iter().any(|node| change.image.broker(*node).is_none()) {
+        if before
+            .iter()
+            .any(|node| change.image.broker(*node).is_none())
+        {
             *self.last_at.lock() = Some(self.env.clock.monotonic());
         }
     }
 }
 
 fn live_nodes(image: &Image) -> Vec<NodeId> {
-    image.brokers().filter(|broker| !broker.fenced).map(|broker| broker.id).collect()
+    image
+        .brokers()
+        .filter(|broker| !broker.fenced)
+        .map(|broker| broker.id)
+        .collect()
 }

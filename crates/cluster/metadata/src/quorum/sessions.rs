@@ -64,7 +64,12 @@ impl Sessions {
         if let Some((node, heard_at)) = old_leader {
             sessions.insert(
                 node,
-                Session { heard_at, followed_at: None, last_response: None, has_exited: false },
+                Session {
+                    heard_at,
+                    followed_at: None,
+                    last_response: None,
+                    has_exited: false,
+                },
             );
         }
     }
@@ -87,8 +92,12 @@ impl Sessions {
 
     /// Starts a session with a node that has none.
     pub(super) fn begin(&self, node: NodeId, now: Duration) {
-        let new =
-            Session { heard_at: now, followed_at: None, last_response: None, has_exited: false };
+        let new = Session {
+            heard_at: now,
+            followed_at: None,
+            last_response: None,
+            has_exited: false,
+        };
         self.by_node.lock().entry(node).or_insert(new);
     }
 
@@ -130,7 +139,9 @@ impl Sessions {
         leader_vote: Option<WireVote>,
     ) -> bool {
         let mut sessions = self.by_node.lock();
-        let Some(session) = sessions.get_mut(&node) else { return false };
+        let Some(session) = sessions.get_mut(&node) else {
+            return false;
+        };
         let is_first = session.followed_at.is_none();
         let was_expired = session.is_expired(now);
         session.heard_at = now;
@@ -159,6 +170,9 @@ impl Sessions {
     pub(super) fn echo(&self, node: NodeId, majority_time: Option<Duration>) -> Option<Echo> {
         let (clock_ms, arrived_at) = self.get(node)?.last_response?;
         let lag = arrived_at.saturating_sub(majority_time?);
-        Some(Echo { clock_ms, lag_ms: u64::try_from(lag.as_millis()).unwrap_or(u64::MAX) })
+        Some(Echo {
+            clock_ms,
+            lag_ms: u64::try_from(lag.as_millis()).unwrap_or(u64::MAX),
+        })
     }
 }

@@ -20,7 +20,10 @@ impl StallDetector {
     /// Notes the node's version and the leader's. Returns whether the node is stalled.
     pub(super) fn observe(&mut self, version: u64, leader_version: u64, now: Duration) -> bool {
         if version != self.version || version >= leader_version {
-            *self = StallDetector { version, since: None };
+            *self = StallDetector {
+                version,
+                since: None,
+            };
         }
         version < leader_version && now >= *self.since.get_or_insert(now) + STALLED_AFTER
     }

@@ -119,7 +119,9 @@ impl Quorum {
 
         let mut files = OpenedFiles::open(&env, &dir, stored_files, &config)?;
         let content = if !files.log_store_is_empty {
-            LogContent::Entries { has_other_members: !is_alone(id, &files.members) }
+            LogContent::Entries {
+                has_other_members: !is_alone(id, &files.members),
+            }
         } else if config.join.is_empty() || config.address.is_none() {
             LogContent::Founding
         } else {
@@ -146,7 +148,10 @@ impl Quorum {
             }
         };
         let leads_alone = matches!(start_mode, StartMode::Lead { .. });
-        files.is_alone.store(leads_alone || start_mode == StartMode::Listen, Ordering::Release);
+        files.is_alone.store(
+            leads_alone || start_mode == StartMode::Listen,
+            Ordering::Release,
+        );
         if !leads_alone {
             files.log.forget_leadership(id);
         }
@@ -171,8 +176,10 @@ impl Quorum {
         .await?;
 
         let (queue, submissions) = mpsc::channel(OPERATIONS_WAITING_MAX);
-        let clock =
-            config.clock.clone().unwrap_or_else(|| Arc::new(ClusterClock::new(env.clock.clone())));
+        let clock = config
+            .clock
+            .clone()
+            .unwrap_or_else(|| Arc::new(ClusterClock::new(env.clock.clone())));
         let node = Arc::new(Node {
             clock,
             contact: Contact::new(env.clock.clone(), leads_alone),
@@ -206,7 +213,10 @@ impl Quorum {
             snapshot_bytes: config.snapshot_log_bytes,
         });
         node.peers.link.serve(&node, handlers::handle_message);
-        let controller = Controller { node: node.clone(), writer: files.writer.clone() };
+        let controller = Controller {
+            node: node.clone(),
+            writer: files.writer.clone(),
+        };
         let running = Running {
             controller: node.env.supervisor.spawn(controller.run(submissions)),
             tasks: node.env.supervisor.spawn(tasks::run(node.clone())),

@@ -75,8 +75,11 @@ impl Snapshots {
     ) -> io::Result<Vec<u8>> {
         self.run(move |snapshots| {
             Snapshot::decode(&content).map_err(io::Error::other)?;
-            let newest_log_id =
-                snapshots.newest.lock().as_ref().and_then(|(meta, _)| meta.last_log_id);
+            let newest_log_id = snapshots
+                .newest
+                .lock()
+                .as_ref()
+                .and_then(|(meta, _)| meta.last_log_id);
             if last_log_id > newest_log_id {
                 snapshots.write(last_log_id, &content)?;
             }
@@ -99,7 +102,10 @@ impl Snapshots {
     /// Offers a snapshot to other nodes from now on, unless a newer one was installed meanwhile.
     fn offer(&self, meta: SnapshotMeta, unwritten: Option<Arc<[u8]>>) {
         let mut newest = self.newest.lock();
-        if newest.as_ref().is_none_or(|(current, _)| current.last_log_id <= meta.last_log_id) {
+        if newest
+            .as_ref()
+            .is_none_or(|(current, _)| current.last_log_id <= meta.last_log_id)
+        {
             *newest = Some((meta, unwritten));
         }
     }
@@ -118,7 +124,11 @@ impl StateMachine {
         published: Arc<PublishedImage>,
         snapshots: Arc<Snapshots>,
     ) -> StateMachine {
-        StateMachine { state, published, snapshots }
+        StateMachine {
+            state,
+            published,
+            snapshots,
+        }
     }
 
     /// Applies one committed Raft entry and publishes the new image. A batch of records that was decided against another metadata version is skipped as `Outdated`. Every entry advances the version.
@@ -146,7 +156,10 @@ impl StateMachine {
         delta.controller_changed = before.controller() != image.controller();
         self.state.image = image.clone();
         self.state.last_log_id = Some(id);
-        self.published.publish(&Change { image, delta: Arc::new(delta) });
+        self.published.publish(&Change {
+            image,
+            delta: Arc::new(delta),
+        });
         Ok(applied)
     }
 }
@@ -172,7 +185,10 @@ impl RaftStateMachine<Types> for StateMachine {
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
-        SnapshotBuilder { state: self.state.clone(), snapshots: self.snapshots.clone() }
+        SnapshotBuilder {
+            state: self.state.clone(),
+            snapshots: self.snapshots.clone(),
+        }
     }
 
     async fn begin_receiving_snapshot(&mut self) -> Result<Box<Cursor<Vec<u8>>>, StorageError> {
@@ -190,16 +206,26 @@ impl RaftStateMachine<Types> for StateMachine {
         let write = move |snapshots: &Snapshots| {
             let content = received.into_inner();
             let snapshot = Snapshot::decode(&content).map_err(io::Error::other)?;
-            if !snapshots.disk.exists(&snapshot::path(&snapshots.dir, snapshot.last_log_id)) {
+            if !snapshots
+                .disk
+                .exists(&snapshot::path(&snapshots.dir, snapshot.last_log_id))
+            {
                 snapshots.write(snapshot.last_log_id, &content)?;
             }
             snapshots.offer(snapshot.meta(), None);
             Ok(snapshot)
         };
 
-        let snapshot = self.snapshots.run(write).await.map_err(|error| storage_error(&error))?;
+        let snapshot = self
+            .snapshots
+            .run(write)
+            .await
+            .map_err(|error| storage_error(&error))?;
         let delta = Arc::new(Delta::between(&self.state.image, &snapshot.image));
-        self.published.publish(&Change { image: snapshot.image.clone(), delta });
+        self.published.publish(&Change {
+            image: snapshot.image.clone(),
+            delta,
+        });
         self.state = snapshot;
         Ok(())
     }
@@ -216,9 +242,10 @@ impl RaftStateMachine<Types> for StateMachine {
         // The receiver checks the content, so it is sent as it is.
         let read = move |snapshots: &Snapshots| match in_memory {
             Some(content) => Ok(content.to_vec()),
-            None => snapshots
-                .disk
-                .read(&snapshot::path(&snapshots.dir, last_log_id), SNAPSHOT_BYTES_MAX),
+            None => snapshots.disk.read(
+                &snapshot::path(&snapshots.dir, last_log_id),
+                SNAPSHOT_BYTES_MAX,
+            ),
         };
         let content = self
             .snapshots
@@ -265,6 +292,9 @@ impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
             .await
             .map_err(|error| StorageIOError::write_snapshot(None, &error))?;
         let meta = self.state.meta();
-        Ok(openraft::Snapshot { meta, snapshot: Box::new(Cursor::new(content)) })
+        Ok(openraft::Snapshot {
+            meta,
+            snapshot: Box::new(Cursor::new(content)),
+        })
     }
 }

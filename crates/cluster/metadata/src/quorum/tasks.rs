@@ -54,7 +54,9 @@ pub(super) async fn run(node: Arc<Node>) {
 
     // The call does nothing; its error tells why Raft has stopped.
     if let Err(Fatal::Panicked) = node.raft.with_raft_state(|_| ()).await {
-        node.env.supervisor.fail("the task of the metadata quorum has panicked".to_owned());
+        node.env
+            .supervisor
+            .fail("the task of the metadata quorum has panicked".to_owned());
     }
 }
 
@@ -79,7 +81,9 @@ async fn maintain_incarnation(node: &Node) {
             } else {
                 if !(may_advance() && data_dir.has_progressed.load(Ordering::Acquire)) {
                     // Cleared, so that the next write wakes this task again.
-                    data_dir.has_progressed.fetch_and(may_advance(), Ordering::AcqRel);
+                    data_dir
+                        .has_progressed
+                        .fetch_and(may_advance(), Ordering::AcqRel);
                     data_dir.changed.notified().await;
                 } else {
                     env::clock::timeout(SAVE_PAUSE, data_dir.changed.notified()).await;
@@ -118,7 +122,8 @@ async fn run_role(node: Arc<Node>) {
         let role = Role::of(&node, &metrics.borrow_and_update());
         let role_change = async {
             loop {
-                node.peers.record_membership(&metrics.borrow_and_update().membership_config);
+                node.peers
+                    .record_membership(&metrics.borrow_and_update().membership_config);
                 if Role::of(&node, &metrics.borrow()) != role {
                     return true;
                 }
@@ -144,7 +149,11 @@ async fn run_role(node: Arc<Node>) {
         if !is_running {
             return;
         }
-        if let Role::Follow(Leadership { leader: Some(leader), .. }) = role {
+        if let Role::Follow(Leadership {
+            leader: Some(leader),
+            ..
+        }) = role
+        {
             old_leader = Some(leader);
         }
     }

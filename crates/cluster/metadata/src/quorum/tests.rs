@@ -63,7 +63,10 @@ impl TestDir {
     }
 
     fn segment(&self, sequence: u64) -> Vec<u8> {
-        self.env.disk.read(&segment::path(&self.dir, sequence), 1 << 30).unwrap()
+        self.env
+            .disk
+            .read(&segment::path(&self.dir, sequence), 1 << 30)
+            .unwrap()
     }
 
     fn read(&self, name: &str) -> Vec<u8> {
@@ -77,12 +80,18 @@ impl TestDir {
     fn copy(&self, name: &str) -> TestDir {
         let copy = TestDir::new(name);
         copy.env.disk.create_dir_all(&copy.dir).unwrap();
-        self.names().iter().for_each(|name| copy.replace(name, &self.read(name)));
+        self.names()
+            .iter()
+            .for_each(|name| copy.replace(name, &self.read(name)));
         copy
     }
 
     fn write(&self, name: &str, position: u64, bytes: &[u8]) {
-        let file = self.env.disk.open(&self.dir.join(name), OpenMode::Create).unwrap();
+        let file = self
+            .env
+            .disk
+            .open(&self.dir.join(name), OpenMode::Create)
+            .unwrap();
         file.write_all_at(&[IoSlice::new(bytes)], position).unwrap();
     }
 }
@@ -110,7 +119,10 @@ fn create(name: &str, partitions: i32) -> Operation {
     Operation::CreateTopics {
         topics: vec![NewTopic {
             name: name.to_owned(),
-            placement: Placement::Spread { partitions, replication_factor: 1 },
+            placement: Placement::Spread {
+                partitions,
+                replication_factor: 1,
+            },
             configs: BTreeMap::from([("retention.ms".to_owned(), "1000".to_owned())]),
             internal: false,
             has_fixed_replication_factor: false,

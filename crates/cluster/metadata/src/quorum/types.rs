@@ -47,7 +47,11 @@ pub(crate) struct Batch {
 
 impl Batch {
     pub(crate) fn new(base: u64, records: Arc<Vec<MetadataRecord>>) -> Batch {
-        Batch { base_version: base, records, proposed: ProposedFlag::default() }
+        Batch {
+            base_version: base,
+            records,
+            proposed: ProposedFlag::default(),
+        }
     }
 }
 

@@ -6,8 +6,14 @@ use super::*;
 use crate::SecurityProtocol;
 
 fn samples() -> Vec<(MetadataRecord, &'static str)> {
-    let recovery = crate::Recovery { previous: None, survivors: [NodeId(3)].into() };
-    let identity = Identity { id: Uuid::from_u128(1), recovery: Some(recovery) };
+    let recovery = crate::Recovery {
+        previous: None,
+        survivors: [NodeId(3)].into(),
+    };
+    let identity = Identity {
+        id: Uuid::from_u128(1),
+        recovery: Some(recovery),
+    };
     let safety = ElectionState {
         eligible: [NodeId(2)].into(),
         needs_log_comparison: false,
@@ -20,9 +26,16 @@ fn samples() -> Vec<(MetadataRecord, &'static str)> {
     let topic = TopicId(Uuid::from_u128(0x0102_0304_0506_0708_090a_0b0c_0d0e_0f10));
     let text = |text: &str| text.to_owned();
     vec![
-        (MetadataRecord::ClusterId { id: text("abc") }, "010003616263"),
         (
-            MetadataRecord::Topic { id: topic, name: text("t"), internal: true },
+            MetadataRecord::ClusterId { id: text("abc") },
+            "010003616263",
+        ),
+        (
+            MetadataRecord::Topic {
+                id: topic,
+                name: text("t"),
+                internal: true,
+            },
             "0101100102030405060708090a0b0c0d0e0f10017401",
         ),
         (
@@ -49,7 +62,10 @@ fn samples() -> Vec<(MetadataRecord, &'static str)> {
             },
             "0103100102030405060708090a0b0c0d0e0f10d8040000000000",
         ),
-        (MetadataRecord::RemoveTopic { id: topic }, "0104100102030405060708090a0b0c0d0e0f10"),
+        (
+            MetadataRecord::RemoveTopic { id: topic },
+            "0104100102030405060708090a0b0c0d0e0f10",
+        ),
         (
             MetadataRecord::SetConfig {
                 resource: ConfigResource::Topic(text("t")),
@@ -102,15 +118,27 @@ fn samples() -> Vec<(MetadataRecord, &'static str)> {
             },
             "0107021210000000000000000000000000000000 0101014c0168844703010172 00",
         ),
-        (MetadataRecord::UnregisterBroker { node: NodeId(1) }, "010802"),
+        (
+            MetadataRecord::UnregisterBroker { node: NodeId(1) },
+            "010802",
+        ),
         (MetadataRecord::FenceBroker { node: NodeId(1) }, "010902"),
         (MetadataRecord::UnfenceBroker { node: NodeId(-1) }, "010a01"),
         (MetadataRecord::ProducerIds { next: 1_000 }, "010bd00f"),
-        (MetadataRecord::Feature { name: text("f"), level: 1 }, "010c016602"),
+        (
+            MetadataRecord::Feature {
+                name: text("f"),
+                level: 1,
+            },
+            "010c016602",
+        ),
         (
             MetadataRecord::Directories {
                 node: NodeId(1),
-                directories: vec![Directory { id: Uuid::from_u128(7), path: text("/a") }],
+                directories: vec![Directory {
+                    id: Uuid::from_u128(7),
+                    path: text("/a"),
+                }],
             },
             "010d0201 1000000000000000000000000000000007 022f61",
         ),
@@ -123,7 +151,10 @@ fn samples() -> Vec<(MetadataRecord, &'static str)> {
             },
             "010e 100102030405060708090a0b0c0d0e0f10 0602 1000000000000000000000000000000007",
         ),
-        (MetadataRecord::FixedFactor { topic }, "010f 100102030405060708090a0b0c0d0e0f10"),
+        (
+            MetadataRecord::FixedFactor { topic },
+            "010f 100102030405060708090a0b0c0d0e0f10",
+        ),
         (
             MetadataRecord::Reassignment {
                 topic,
@@ -140,19 +171,31 @@ fn samples() -> Vec<(MetadataRecord, &'static str)> {
             "01 12 10 00000000000000000000000000000001 01 00 01 06",
         ),
         (
-            MetadataRecord::Safety { topic: TopicId(Uuid::from_u128(1)), partition: 1, safety },
+            MetadataRecord::Safety {
+                topic: TopicId(Uuid::from_u128(1)),
+                partition: 1,
+                safety,
+            },
             "01 13 10 00000000000000000000000000000001 02 01 04 00 0a 0e 06",
         ),
         (
-            MetadataRecord::DeletedTopic { id: TopicId(Uuid::from_u128(1)) },
+            MetadataRecord::DeletedTopic {
+                id: TopicId(Uuid::from_u128(1)),
+            },
             "01 14 10 00000000000000000000000000000001",
         ),
         (
-            MetadataRecord::Service { node: NodeId(1), service: crate::ServiceState::Leaving },
+            MetadataRecord::Service {
+                node: NodeId(1),
+                service: crate::ServiceState::Leaving,
+            },
             "01 15 02 02",
         ),
         (
-            MetadataRecord::Ailing { node: NodeId(1), directories: vec![Uuid::from_u128(1)] },
+            MetadataRecord::Ailing {
+                node: NodeId(1),
+                directories: vec![Uuid::from_u128(1)],
+            },
             "01 16 02 01 10 00000000000000000000000000000001",
         ),
         (
@@ -191,7 +234,9 @@ fn samples() -> Vec<(MetadataRecord, &'static str)> {
         (
             MetadataRecord::Declaration {
                 pattern: "a.*".into(),
-                mode: Some(subjects::service::Mode::Keyed(subjects::service::Keyed::default())),
+                mode: Some(subjects::service::Mode::Keyed(
+                    subjects::service::Keyed::default(),
+                )),
             },
             "01 1b 03 612e2a 01 00 00 00 a0f736 b0ea01 8008",
         ),
@@ -220,7 +265,10 @@ fn samples() -> Vec<(MetadataRecord, &'static str)> {
             },
             "01 1e 02 01 016b 0176",
         ),
-        (MetadataRecord::AgreedSettings([(text("k"), text(""))].into()), "01 1f 01 016b 00"),
+        (
+            MetadataRecord::AgreedSettings([(text("k"), text(""))].into()),
+            "01 1f 01 016b 00",
+        ),
         (
             MetadataRecord::Losses {
                 topic,
@@ -263,11 +311,17 @@ fn truncated_and_overlong_records_are_refused() {
     for (record, _) in samples() {
         let whole = bytes(&record);
         for len in 0..whole.len() {
-            assert!(MetadataRecord::decode(&whole[..len]).is_err(), "{record:?} cut at {len}");
+            assert!(
+                MetadataRecord::decode(&whole[..len]).is_err(),
+                "{record:?} cut at {len}"
+            );
         }
         let longer = [whole, vec![0]].concat();
         assert!(
-            matches!(MetadataRecord::decode(&longer), Err(RecordError::Malformed { .. })),
+            matches!(
+                MetadataRecord::decode(&longer),
+                Err(RecordError::Malformed { .. })
+            ),
             "{record:?} with a byte too many"
         );
     }
@@ -275,16 +329,28 @@ fn truncated_and_overlong_records_are_refused() {
 
 #[test]
 fn newer_format_version_is_reported() {
-    assert_eq!(MetadataRecord::decode(&[2, 0]), Err(RecordError::NewerVersion { found: 2 }));
+    assert_eq!(
+        MetadataRecord::decode(&[2, 0]),
+        Err(RecordError::NewerVersion { found: 2 })
+    );
     let error = MetadataRecord::decode(&[200]).unwrap_err().to_string();
     assert!(error.contains("format version 200"), "{error}");
-    assert!(matches!(MetadataRecord::decode(&[0, 0]), Err(RecordError::Malformed { .. })));
-    assert!(matches!(MetadataRecord::decode(&[1, 13]), Err(RecordError::Malformed { .. })));
+    assert!(matches!(
+        MetadataRecord::decode(&[0, 0]),
+        Err(RecordError::Malformed { .. })
+    ));
+    assert!(matches!(
+        MetadataRecord::decode(&[1, 13]),
+        Err(RecordError::Malformed { .. })
+    ));
 }
 
 /// A declared length of four billion must not cause an allocation.
 #[test]
 fn declared_length_does_not_drive_allocation() {
     let huge = [1, 0, 0xff, 0xff, 0xff, 0xff, 0x0f];
-    assert!(matches!(MetadataRecord::decode(&huge), Err(RecordError::Malformed { .. })));
+    assert!(matches!(
+        MetadataRecord::decode(&huge),
+        Err(RecordError::Malformed { .. })
+    ));
 }

@@ -29,8 +29,15 @@ fn change_copies_one_chunk_and_leaves_clones_alone() {
     after.push(7);
     assert_eq!(before, counted(2 * CHUNK_MAX + 5));
     assert_eq!(after.get(CHUNK_MAX), Some(&0));
-    assert_eq!((after.len(), after.get(2 * CHUNK_MAX + 5)), (before.len() + 1, Some(&7)));
-    let shared = before.chunks.iter().zip(&after.chunks).map(|(a, b)| Arc::ptr_eq(a, b));
+    assert_eq!(
+        (after.len(), after.get(2 * CHUNK_MAX + 5)),
+        (before.len() + 1, Some(&7))
+    );
+    let shared = before
+        .chunks
+        .iter()
+        .zip(&after.chunks)
+        .map(|(a, b)| Arc::ptr_eq(a, b));
     assert_eq!(shared.collect::<Vec<_>>(), [true, false, false]);
     assert!(after.get_mut(after.len()).is_none());
 }

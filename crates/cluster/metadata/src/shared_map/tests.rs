@@ -10,7 +10,11 @@ use super::*;
 fn check(map: &SharedMap<u64, u64>, model: &BTreeMap<u64, u64>) {
     assert_eq!(map.len(), model.len());
     assert!(map.iter().eq(model.iter()), "{map:?}\nis not\n{model:?}");
-    assert!(map.chunks.iter().all(|chunk| !chunk.is_empty() && chunk.len() <= CHUNK_MAX));
+    assert!(
+        map.chunks
+            .iter()
+            .all(|chunk| !chunk.is_empty() && chunk.len() <= CHUNK_MAX)
+    );
 }
 
 #[test]

@@ -117,7 +117,10 @@ impl<'a> ArgumentReader<'a> {
         convert: impl Fn(Value<'a>) -> Option<T>,
     ) -> Result<Option<T>, TopologyError> {
         let type_error = |value: Value<'_>| {
-            self.invalid(key, format_args!("{{unacceptable_type,{}}}", value.type_name()))
+            self.invalid(
+                key,
+                format_args!("{{unacceptable_type,{}}}", value.type_name()),
+            )
         };
         parse_table(&self.0.arguments)
             .get(key)
@@ -130,9 +133,10 @@ impl<'a> ArgumentReader<'a> {
         if let Some(value) = parse_table(&self.0.arguments).get(key)
             && value.as_integer().is_none()
         {
-            return Err(
-                self.invalid(key, format_args!("\"expected integer, got {}\"", value.type_name()))
-            );
+            return Err(self.invalid(
+                key,
+                format_args!("\"expected integer, got {}\"", value.type_name()),
+            ));
         }
 
         match self.read_as(key, Value::as_integer)? {
@@ -151,7 +155,9 @@ impl<'a> ArgumentReader<'a> {
 
     /// Reads the text argument `key`, which may have up to 255 bytes.
     fn read_short_string(&self, key: &str) -> Result<Option<&'a str>, TopologyError> {
-        self.read_as(key, |value| value.as_text().filter(|text| text.len() <= u8::MAX.into()))
+        self.read_as(key, |value| {
+            value.as_text().filter(|text| text.len() <= u8::MAX.into())
+        })
     }
 
     fn has(&self, key: &str) -> bool {
@@ -172,7 +178,10 @@ impl<'a> ArgumentReader<'a> {
             age.ok_or_else(|| self.invalid("x-max-age", "invalid_max_age"))
         };
         let retention = Retention {
-            age_ms: self.read_short_string("x-max-age")?.map(read_age).transpose()?,
+            age_ms: self
+                .read_short_string("x-max-age")?
+                .map(read_age)
+                .transpose()?,
             bytes: self.read_integer("x-max-length-bytes", 0, i64::MAX)?,
             segment_bytes: self.read_integer("x-stream-max-segment-size-bytes", 0, i64::MAX)?,
         };
@@ -194,8 +203,10 @@ impl QueueArguments {
             Some("quorum") => QueueType::Quorum,
             Some("stream") => QueueType::Stream,
             Some(other) => {
-                return Err(reader
-                    .invalid("x-queue-type", format_args!("unsupported queue type '{other}'")));
+                return Err(reader.invalid(
+                    "x-queue-type",
+                    format_args!("unsupported queue type '{other}'"),
+                ));
             }
         };
         let classic_only = [
@@ -203,8 +214,9 @@ impl QueueArguments {
             ("auto-delete", queue.is_auto_delete),
             ("non-durable", !queue.is_durable),
         ];
-        if let Some((property, _)) =
-            classic_only.iter().find(|(_, is_set)| *is_set && kind != QueueType::Classic)
+        if let Some((property, _)) = classic_only
+            .iter()
+            .find(|(_, is_set)| *is_set && kind != QueueType::Classic)
         {
             return Err(TopologyError::PreconditionFailed(format!(
                 "invalid property '{property}' for queue {}",
@@ -215,8 +227,14 @@ impl QueueArguments {
             return reader.read_stream_arguments();
         }
 
-        let priority_cap = if reader.has(ALL_PRIORITIES) { u8::MAX } else { LEGACY_PRIORITY_MAX };
-        let priority_max = reader.read_integer("x-max-priority", 0, u8::MAX.into())?.unwrap_or(0);
+        let priority_cap = if reader.has(ALL_PRIORITIES) {
+            u8::MAX
+        } else {
+            LEGACY_PRIORITY_MAX
+        };
+        let priority_max = reader
+            .read_integer("x-max-priority", 0, u8::MAX.into())?
+            .unwrap_or(0);
         let delivery_limit = reader.read_integer("x-delivery-limit", i64::MIN, i64::MAX)?;
         let arguments = QueueArguments {
             message_ttl_ms: reader.read_integer("x-message-ttl", 0, MILLISECONDS_MAX)?,
@@ -232,7 +250,9 @@ impl QueueArguments {
             dead_letter_exchange: reader
                 .read_short_string("x-dead-letter-exchange")?
                 .map(Into::into),
-            dead_letter_key: reader.read_short_string("x-dead-letter-routing-key")?.map(Into::into),
+            dead_letter_key: reader
+                .read_short_string("x-dead-letter-routing-key")?
+                .map(Into::into),
             keeps_unroutable_dead_letters: match reader
                 .read_short_string("x-dead-letter-strategy")?
             {
@@ -250,16 +270,21 @@ impl QueueArguments {
             has_priority_classes: reader.has(PRIORITY_CLASSES),
             has_single_consumer: reader
                 .read_as("x-single-active-consumer", |value| {
-                    if let Value::Bool(value) = value { Some(value) } else { None }
+                    if let Value::Bool(value) = value {
+                        Some(value)
+                    } else {
+                        None
+                    }
                 })?
                 .unwrap_or(false),
             kind,
             retention: Retention::default(),
         };
         match (&arguments.dead_letter_exchange, &arguments.dead_letter_key) {
-            (None, Some(_)) => {
-                Err(reader.invalid("x-dead-letter-routing-key", "routing_key_but_no_dlx_defined"))
-            }
+            (None, Some(_)) => Err(reader.invalid(
+                "x-dead-letter-routing-key",
+                "routing_key_but_no_dlx_defined",
+            )),
             _ => Ok(arguments),
         }
     }
@@ -331,12 +356,21 @@ impl EquivalenceCheck<'_> {
         current: Table<'_>,
     ) -> Result<(), TopologyError> {
         let quoted = |value: Value<'_>| {
-            format!("'{}'", String::from_utf8_lossy(&value.to_untyped_bytes().unwrap_or_default()))
+            format!(
+                "'{}'",
+                String::from_utf8_lossy(&value.to_untyped_bytes().unwrap_or_default())
+            )
         };
         let with_type = |value: Option<Value<'_>>| {
             value.map_or_else(
                 || "none".to_owned(),
-                |value| format!("the value {} of type '{}'", quoted(value), value.type_name()),
+                |value| {
+                    format!(
+                        "the value {} of type '{}'",
+                        quoted(value),
+                        value.type_name()
+                    )
+                },
             )
         };
         match (received.get(key), current.get(key)) {
@@ -359,7 +393,9 @@ impl QueueDeclaration {
     /// An internal argument is added for a quorum queue without `x-max-priority`, and for a queue with more priorities than earlier releases had. Queues of those releases lack it, and so keep their stored format.
     pub(crate) fn into_stored(self) -> QueueDeclaration {
         let is_internal = |name: &[u8]| {
-            INTERNAL_ARGUMENTS.iter().any(|internal_key| internal_key.as_bytes() == name)
+            INTERNAL_ARGUMENTS
+                .iter()
+                .any(|internal_key| internal_key.as_bytes() == name)
         };
         let client_arguments = parse_table(&self.arguments).filter(|(key, _)| !is_internal(key));
         let mut arguments: TableBuilder = client_arguments.collect();
@@ -377,7 +413,10 @@ impl QueueDeclaration {
         if let Some(internal_key) = internal_key {
             arguments.put(internal_key, Value::Bool(true));
         }
-        QueueDeclaration { arguments: arguments.table().encoded().to_vec(), ..self }
+        QueueDeclaration {
+            arguments: arguments.table().encoded().to_vec(),
+            ..self
+        }
     }
 
     /// Whether it asks for a stream queue.
@@ -404,7 +443,10 @@ impl QueueDeclaration {
         let received = parse_table(&self.arguments);
         let current = parse_table(&current.arguments);
         let [received_type, current_type] = [received, current].map(|arguments| {
-            arguments.get("x-queue-type").and_then(Value::as_text).unwrap_or("classic")
+            arguments
+                .get("x-queue-type")
+                .and_then(Value::as_text)
+                .unwrap_or("classic")
         });
         check.check_property("x-queue-type", received_type, current_type)?;
 

@@ -172,7 +172,10 @@ impl Author {
 impl Name {
     /// A name in a virtual host.
     pub fn new(host: impl Into<Arc<str>>, local: impl Into<Arc<str>>) -> Name {
-        Name { host: host.into(), local: local.into() }
+        Name {
+            host: host.into(),
+            local: local.into(),
+        }
     }
 
     pub(super) fn parts(&self) -> (&str, &str) {
@@ -231,8 +234,14 @@ impl ExchangeType {
     /// Its name for clients.
     #[must_use]
     pub fn name(self) -> &'static str {
-        ["direct", "fanout", "topic", "headers", "x-delayed-message", "x-consistent-hash"]
-            [self as usize]
+        [
+            "direct",
+            "fanout",
+            "topic",
+            "headers",
+            "x-delayed-message",
+            "x-consistent-hash",
+        ][self as usize]
     }
 
     /// The kind with this name.
@@ -265,13 +274,23 @@ impl Exchange {
     #[must_use]
     pub fn routing_type(&self) -> ExchangeType {
         let inner = || {
-            ExchangeType::from_name(parse_table(&self.arguments).get("x-delayed-type")?.as_text()?)
+            ExchangeType::from_name(
+                parse_table(&self.arguments)
+                    .get("x-delayed-type")?
+                    .as_text()?,
+            )
         };
-        if self.kind == ExchangeType::Delayed { inner().unwrap_or(self.kind) } else { self.kind }
+        if self.kind == ExchangeType::Delayed {
+            inner().unwrap_or(self.kind)
+        } else {
+            self.kind
+        }
     }
 
     pub(super) fn is_predeclared(&self) -> bool {
-        PREDECLARED.iter().any(|(name, _)| *name == &*self.name.local)
+        PREDECLARED
+            .iter()
+            .any(|(name, _)| *name == &*self.name.local)
     }
 }
 

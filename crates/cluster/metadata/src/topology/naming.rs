@@ -27,20 +27,29 @@ fn escaped(name: &str) -> String {
 /// A virtual host as it appears in the names of topics and in ACLs.
 #[must_use]
 pub fn escaped_host(host: &str) -> String {
-    if host == DEFAULT_HOST { String::new() } else { escaped(host) }
+    if host == DEFAULT_HOST {
+        String::new()
+    } else {
+        escaped(host)
+    }
 }
 
 /// The name of the topic that stores an AMQP queue of the virtual host `host`; that topic's ACLs are the queue's. It is the queue's name where possible, and otherwise an escaped name, shortened with a digest if too long.
 #[must_use]
 pub fn queue_topic_name(host: &str, queue: &str) -> String {
     // These prefixes belong to escaped names and to the broker's own topics.
-    let is_reserved =
-        [ESCAPED_TOPIC_PREFIX, "__", "walser-"].iter().any(|prefix| queue.starts_with(prefix));
+    let is_reserved = [ESCAPED_TOPIC_PREFIX, "__", "walser-"]
+        .iter()
+        .any(|prefix| queue.starts_with(prefix));
     if host == DEFAULT_HOST && !is_reserved && check_topic_name(queue).is_ok() {
         return queue.to_owned();
     }
 
-    let mut topic = format!("{ESCAPED_TOPIC_PREFIX}{}--{}", escaped_host(host), escaped(queue));
+    let mut topic = format!(
+        "{ESCAPED_TOPIC_PREFIX}{}--{}",
+        escaped_host(host),
+        escaped(queue)
+    );
     if topic.len() > ESCAPED_CHARS_MAX {
         // The digest keeps two long names with the same beginning apart. Its key is no secret.
         let digest = ScramHash::Sha256.sign(&Secret::new(ESCAPED_TOPIC_PREFIX), topic.as_bytes());
@@ -67,7 +76,11 @@ mod tests {
             ("/", "orders.eu_1", "orders.eu_1"),
             ("/", "a b", "_amqp---a-20b"),
             ("/", "_amqp---a-20b", "_amqp----5Famqp-2D-2D-2Da-2D20b"),
-            ("/", "__consumer_offsets", "_amqp----5F-5Fconsumer-5Foffsets"),
+            (
+                "/",
+                "__consumer_offsets",
+                "_amqp----5F-5Fconsumer-5Foffsets",
+            ),
             ("prod", "a", "_amqp-prod--a"),
             ("prod--a", "b", "_amqp-prod-2D-2Da--b"),
         ] {

@@ -131,7 +131,11 @@ impl TopicPermission {
             let pattern = pattern.replace("{username}", &escape_regex(&subject.user));
             Regex::from(pattern.replace("{vhost}", &escape_regex(&subject.exchange.host)))
         };
-        TopicPermission { write: expand(&patterns.write), read: expand(&patterns.read), patterns }
+        TopicPermission {
+            write: expand(&patterns.write),
+            read: expand(&patterns.read),
+            patterns,
+        }
     }
 
     /// Whether the user may publish with a routing key.
@@ -175,7 +179,11 @@ impl Parameter {
         match self {
             Parameter::Description(_, description) => {
                 description.text.len()
-                    + description.tags.iter().map(|tag| tag.len() + 1).sum::<usize>()
+                    + description
+                        .tags
+                        .iter()
+                        .map(|tag| tag.len() + 1)
+                        .sum::<usize>()
             }
             Parameter::Limit(limit, _) => limit.user().map_or(0, |user| user.len()),
             Parameter::BccSecret(secret) => secret.expose().len(),
@@ -190,7 +198,9 @@ impl Parameters {
     /// The description of a virtual host, if it has one.
     #[must_use]
     pub fn description(&self, host: &str) -> Option<&Description> {
-        self.descriptions.get(host).map(|description| &**description)
+        self.descriptions
+            .get(host)
+            .map(|description| &**description)
     }
 
     /// The value of a limit, if it is set.
@@ -208,15 +218,18 @@ impl Parameters {
     #[must_use]
     pub fn topic_permission(&self, user: &str, exchange: &Name) -> Option<&TopicPermission> {
         let key = (user, exchange);
-        let mut rest =
-            self.topic_permissions.iter_from(&|subject| (&*subject.user, &subject.exchange) < key);
+        let mut rest = self
+            .topic_permissions
+            .iter_from(&|subject| (&*subject.user, &subject.exchange) < key);
         let (subject, permission) = rest.next()?;
         ((&*subject.user, &subject.exchange) == key).then_some(&**permission)
     }
 
     /// All topic permissions, sorted by user.
     pub fn topic_permissions(&self) -> impl Iterator<Item = (&TopicUser, &KeyPatterns)> {
-        self.topic_permissions.iter().map(|(subject, permission)| (subject, &permission.patterns))
+        self.topic_permissions
+            .iter()
+            .map(|(subject, permission)| (subject, &permission.patterns))
     }
 
     /// The secrets for `BCC` keys, oldest first.
@@ -245,10 +258,20 @@ impl Parameters {
             Parameter::TopicPermission(subject, new_value) => {
                 if let Some(new_value) = new_value {
                     let permission = TopicPermission::new(subject, new_value.clone());
-                    permission.write.check().map_err(TopologyError::PreconditionFailed)?;
-                    permission.read.check().map_err(TopologyError::PreconditionFailed)?;
+                    permission
+                        .write
+                        .check()
+                        .map_err(TopologyError::PreconditionFailed)?;
+                    permission
+                        .read
+                        .check()
+                        .map_err(TopologyError::PreconditionFailed)?;
                 }
-                match self.topic_permissions.get(subject).map(|permission| &permission.patterns) {
+                match self
+                    .topic_permissions
+                    .get(subject)
+                    .map(|permission| &permission.patterns)
+                {
                     current if current == new_value.as_ref() => return Ok(false),
                     current => current.is_none(),
                 }
@@ -301,8 +324,9 @@ impl Parameters {
         let descriptions = descriptions.map(|(host, description)| {
             Parameter::Description(host.clone(), (**description).clone())
         });
-        let limits =
-            self.limits().map(|(limit, value)| Parameter::Limit(limit.clone(), Some(value)));
+        let limits = self
+            .limits()
+            .map(|(limit, value)| Parameter::Limit(limit.clone(), Some(value)));
         let permissions = self.topic_permissions().map(|(subject, patterns)| {
             Parameter::TopicPermission(subject.clone(), Some(patterns.clone()))
         });
@@ -317,8 +341,17 @@ mod tests {
     use super::*;
 
     fn writing(user: &str, pattern: &str) -> TopicPermission {
-        let of = TopicUser { user: user.into(), exchange: Name::new("a.b", "amq.topic") };
-        TopicPermission::new(&of, KeyPatterns { write: pattern.to_owned(), read: String::new() })
+        let of = TopicUser {
+            user: user.into(),
+            exchange: Name::new("a.b", "amq.topic"),
+        };
+        TopicPermission::new(
+            &of,
+            KeyPatterns {
+                write: pattern.to_owned(),
+                read: String::new(),
+            },
+        )
     }
 
     #[test]

@@ -71,15 +71,26 @@ const IGNORED_KEYS: [&str; 9] = [
     "target-group-size",
 ];
 /// The prefixes of keys for which Walser has no feature.
-const UNSUPPORTED_KEYS: [&str; 4] =
-    ["federation-", "max-priority", "shards-per-node", "routing-key"];
+const UNSUPPORTED_KEYS: [&str; 4] = [
+    "federation-",
+    "max-priority",
+    "shards-per-node",
+    "routing-key",
+];
 
 /// RabbitMQ passes over a policy with a key that the queue's type lacks, and takes the next one.
-const NON_CLASSIC_KEYS: [&str; 4] =
-    ["dead-letter-strategy", "delivery-limit", "max-in-memory-", "target-group-size"];
+const NON_CLASSIC_KEYS: [&str; 4] = [
+    "dead-letter-strategy",
+    "delivery-limit",
+    "max-in-memory-",
+    "target-group-size",
+];
 const NON_QUORUM_KEYS: [&str; 4] = ["ha-", "max-priority", "queue-master-locator", "queue-mode"];
-const STREAM_ONLY_KEYS: [&str; 3] =
-    ["initial-cluster-size", "max-age", "stream-max-segment-size-bytes"];
+const STREAM_ONLY_KEYS: [&str; 3] = [
+    "initial-cluster-size",
+    "max-age",
+    "stream-max-segment-size-bytes",
+];
 const NON_STREAM_KEYS: [&str; 11] = [
     "dead-letter-",
     "delivery-limit",
@@ -107,25 +118,38 @@ impl PolicyScope {
     /// Its value of `apply-to`.
     #[must_use]
     pub fn name(self) -> &'static str {
-        ["all", "queues", "classic_queues", "quorum_queues", "streams", "exchanges"][self as usize]
+        [
+            "all",
+            "queues",
+            "classic_queues",
+            "quorum_queues",
+            "streams",
+            "exchanges",
+        ][self as usize]
     }
 
     /// The scope with this name.
     #[must_use]
     pub fn from_name(name: &str) -> Option<PolicyScope> {
-        PolicyScope::ALL.into_iter().find(|scope| scope.name() == name)
+        PolicyScope::ALL
+            .into_iter()
+            .find(|scope| scope.name() == name)
     }
 }
 
 /// Whether `key` starts with one of the `prefixes`.
 fn has_any_prefix(key: &[u8], prefixes: &[&str]) -> bool {
-    prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes()))
+    prefixes
+        .iter()
+        .any(|prefix| key.starts_with(prefix.as_bytes()))
 }
 
 impl Policy {
     /// Its keys that do something in RabbitMQ, and nothing here.
     pub fn unsupported_keys(&self) -> impl Iterator<Item = String> {
-        let keys = self.keys().filter(|(key, _)| has_any_prefix(key, &UNSUPPORTED_KEYS));
+        let keys = self
+            .keys()
+            .filter(|(key, _)| has_any_prefix(key, &UNSUPPORTED_KEYS));
         keys.map(|(key, _)| String::from_utf8_lossy(key).into_owned())
     }
 
@@ -135,7 +159,9 @@ impl Policy {
             TopologyError::PreconditionFailed(format!("invalid policy {}: {why}", self.name))
         };
         self.pattern.check().map_err(|error| invalid(&error))?;
-        self.keys().next().ok_or_else(|| invalid(&"its definition is empty"))?;
+        self.keys()
+            .next()
+            .ok_or_else(|| invalid(&"its definition is empty"))?;
 
         for (key, value) in self.keys().filter(|(key, _)| {
             !has_any_prefix(key, &IGNORED_KEYS) && !has_any_prefix(key, &UNSUPPORTED_KEYS)
@@ -144,7 +170,10 @@ impl Policy {
             let is_valid = if key == ALTERNATE_EXCHANGE_KEY {
                 value.as_text().is_some()
             } else if key == "max-age" {
-                value.as_text().and_then(parse_age_ms).is_some_and(|ms| ms > 0)
+                value
+                    .as_text()
+                    .and_then(parse_age_ms)
+                    .is_some_and(|ms| ms > 0)
             } else if key.starts_with("stream-") {
                 value.as_integer().is_some_and(|bytes| bytes >= 0)
             } else if QUEUE_KEYS.iter().any(|(queue_key, _)| *queue_key == key) {
@@ -187,7 +216,10 @@ impl Policy {
     /// Like [`Self::check`], but also fails for a key that only an ordinary policy may have.
     pub(super) fn check_as_operator_policy(&self) -> Result<(), TopologyError> {
         self.check()?;
-        match self.keys().find(|(key, _)| !has_any_prefix(key, &OPERATOR_KEYS)) {
+        match self
+            .keys()
+            .find(|(key, _)| !has_any_prefix(key, &OPERATOR_KEYS))
+        {
             None => Ok(()),
             Some((key, _)) => Err(TopologyError::PreconditionFailed(format!(
                 "invalid policy {}: an operator policy cannot have the key '{}'",
@@ -254,7 +286,8 @@ pub(super) fn effective_definition(policy: Option<&Policy>, operator: Option<&Po
     let operator_keys = operator.map(Policy::keys).unwrap_or_default();
     // The outer `None` means that the table lacks the key, and the inner one that its value is no number.
     let limit_in = |mut keys: Table<'_>, key: &[u8]| {
-        keys.find(|(name, _)| *name == key).map(|(_, value)| comparable_limit(value))
+        keys.find(|(name, _)| *name == key)
+            .map(|(_, value)| comparable_limit(value))
     };
 
     let is_retained = |(key, value): &(&[u8], Value<'_>)| match limit_in(operator_keys, key) {
@@ -264,7 +297,12 @@ pub(super) fn effective_definition(policy: Option<&Policy>, operator: Option<&Po
     let retained: TableBuilder = policy_keys.filter(is_retained).collect();
     let rest = operator_keys.filter(|(key, _)| limit_in(retained.table(), key).is_none());
 
-    retained.table().chain(rest).collect::<TableBuilder>().table().normalized()
+    retained
+        .table()
+        .chain(rest)
+        .collect::<TableBuilder>()
+        .table()
+        .normalized()
 }
 
 /// The effective arguments of a queue, once the `policy_keys` are merged into those of its declaration. `None` if the result is invalid.
@@ -274,7 +312,11 @@ pub(super) fn effective_arguments(
     kind: QueueType,
 ) -> Option<QueueArguments> {
     let declared = parse_table(&queue.arguments);
-    let supported_keys = if kind == QueueType::Stream { &STREAM_KEYS[..] } else { &QUEUE_KEYS };
+    let supported_keys = if kind == QueueType::Stream {
+        &STREAM_KEYS[..]
+    } else {
+        &QUEUE_KEYS
+    };
     let has_dead_letter_exchange = declared
         .get("x-dead-letter-exchange")
         .or(policy_keys.get("dead-letter-exchange"))
@@ -302,5 +344,9 @@ pub(super) fn effective_arguments(
 
     // Of two entries with one name, the first counts. So the policy's winning values come first.
     let arguments = [merged.table().encoded(), declared.encoded()].concat();
-    QueueArguments::read(&QueueDeclaration { arguments, ..queue.clone() }).ok()
+    QueueArguments::read(&QueueDeclaration {
+        arguments,
+        ..queue.clone()
+    })
+    .ok()
 }

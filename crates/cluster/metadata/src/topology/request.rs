@@ -105,13 +105,16 @@ impl TopologyRequest {
     #[must_use]
     pub fn route(&self) -> Option<Route> {
         match self {
-            TopologyRequest::DeclareQueue { declaration: declared, .. } => {
+            TopologyRequest::DeclareQueue {
+                declaration: declared,
+                ..
+            } => {
                 let exchange = parse_table(&declared.arguments).get("x-dead-letter-exchange");
                 exchange.map(|_| Route::Queue(declared.name.clone()))
             }
-            TopologyRequest::DeclareExchange(exchange) => {
-                exchange.alternate().map(|_| Route::Exchange(exchange.name.clone()))
-            }
+            TopologyRequest::DeclareExchange(exchange) => exchange
+                .alternate()
+                .map(|_| Route::Exchange(exchange.name.clone())),
             TopologyRequest::Bind(binding) => Some(Route::Binding(binding.clone())),
             TopologyRequest::SetPolicy(policy) => Some(Route::Policy(policy.name.clone())),
             _ => None,
@@ -121,12 +124,18 @@ impl TopologyRequest {
 
 /// Fails with `message` unless `condition` is true.
 fn ensure(condition: bool, message: std::fmt::Arguments<'_>) -> Result<(), TopologyError> {
-    if condition { Ok(()) } else { Err(TopologyError::PreconditionFailed(message.to_string())) }
+    if condition {
+        Ok(())
+    } else {
+        Err(TopologyError::PreconditionFailed(message.to_string()))
+    }
 }
 
 fn forbid_default_exchange(name: &str) -> Result<(), TopologyError> {
     if name.is_empty() {
-        Err(TopologyError::Forbidden("operation not permitted on the default exchange".to_owned()))
+        Err(TopologyError::Forbidden(
+            "operation not permitted on the default exchange".to_owned(),
+        ))
     } else {
         Ok(())
     }
@@ -147,9 +156,17 @@ impl Topology {
                 check_count_limit("exchanges", self.exchanges.len(), EXCHANGES_MAX)
             }
             TopologyRequest::DeleteHost(host) => {
-                ensure(**host != *DEFAULT_HOST, format_args!("vhost '/' cannot be deleted"))?;
-                let has_queues = self.queues().any(|queue| queue.declaration.name.host == *host);
-                ensure(!has_queues, format_args!("vhost '{host}' has queues; delete them first"))?;
+                ensure(
+                    **host != *DEFAULT_HOST,
+                    format_args!("vhost '/' cannot be deleted"),
+                )?;
+                let has_queues = self
+                    .queues()
+                    .any(|queue| queue.declaration.name.host == *host);
+                ensure(
+                    !has_queues,
+                    format_args!("vhost '{host}' has queues; delete them first"),
+                )?;
                 Ok(self.has_host(host))
             }
             TopologyRequest::DeclareExchange(exchange) => self.check_exchange(exchange),
@@ -167,34 +184,37 @@ impl Topology {
                 )?;
                 Ok(self.exchanges.get(name).is_some())
             }
-            TopologyRequest::DeclareQueue { declaration, .. } => match self
-                .queues
-                .get(&declaration.name)
-            {
-                // A queue that is older than its virtual host's default keeps working.
-                Some(current) if current.arguments.kind == QueueType::Quorum => self
-                    .with_default_type(declaration.clone())
-                    .check_equivalent(&current.declaration)
-                    .map(|()| false),
-                Some(current) => declaration.check_equivalent(&current.declaration).map(|()| false),
-                None => {
-                    self.check_new_object(&declaration.name, &declaration.arguments)?;
-                    let kind = QueueArguments::read(declaration)?.kind;
-                    // Queues of earlier releases can have this argument, so `QueueArguments::read` accepts it and only new queues are
-                    // checked.
-                    ensure(
-                        kind == QueueType::Stream
-                            || parse_table(&declaration.arguments).get("x-max-age").is_none(),
-                        format_args!(
-                            "invalid arg 'x-max-age' for queue {} of queue type rabbit_{}_queue",
-                            declaration.name,
-                            kind.name()
-                        ),
-                    )?;
-                    self.check_queue_limit(&declaration.name)?;
-                    check_count_limit("queues", self.queues.len(), QUEUES_MAX)
+            TopologyRequest::DeclareQueue { declaration, .. } => {
+                match self.queues.get(&declaration.name) {
+                    // A queue that is older than its virtual host's default keeps working.
+                    Some(current) if current.arguments.kind == QueueType::Quorum => self
+                        .with_default_type(declaration.clone())
+                        .check_equivalent(&current.declaration)
+                        .map(|()| false),
+                    Some(current) => declaration
+                        .check_equivalent(&current.declaration)
+                        .map(|()| false),
+                    None => {
+                        self.check_new_object(&declaration.name, &declaration.arguments)?;
+                        let kind = QueueArguments::read(declaration)?.kind;
+                        // Queues of earlier releases can have this argument, so `QueueArguments::read` accepts it and only new queues are
+                        // checked.
+                        ensure(
+                            kind == QueueType::Stream
+                                || parse_table(&declaration.arguments)
+                                    .get("x-max-age")
+                                    .is_none(),
+                            format_args!(
+                                "invalid arg 'x-max-age' for queue {} of queue type rabbit_{}_queue",
+                                declaration.name,
+                                kind.name()
+                            ),
+                        )?;
+                        self.check_queue_limit(&declaration.name)?;
+                        check_count_limit("queues", self.queues.len(), QUEUES_MAX)
+                    }
                 }
-            },
+            }
             TopologyRequest::DeleteQueue(topic, id)
             | TopologyRequest::DeleteUnusedQueue(topic, id, _) => Ok(queue(topic, id).is_some()),
             TopologyRequest::KeepTopic { deletion, .. } => self.is_changed_by(deletion),
@@ -234,9 +254,12 @@ impl Topology {
                 }
                 self.parameters().is_changed_by(parameter)
             }
-            TopologyRequest::RetainDeadLetters { topic, partition, provisional, .. } => {
-                Ok(self.provisional_dead_letters_end(*topic, *partition) == Some(*provisional))
-            }
+            TopologyRequest::RetainDeadLetters {
+                topic,
+                partition,
+                provisional,
+                ..
+            } => Ok(self.provisional_dead_letters_end(*topic, *partition) == Some(*provisional)),
             TopologyRequest::DeletePolicy(name) => Ok(self.policies.get(name).is_some()),
             TopologyRequest::SetQuorumDefault(host, is_quorum) => {
                 self.check_new_object(&Name::new(host.clone(), host.clone()), &[])?;
@@ -255,12 +278,12 @@ impl Topology {
             TopologyRequest::AddHost(host) => Change::AddHost(host),
             TopologyRequest::DeclareExchange(exchange) => Change::AddExchange(exchange),
             // A dry run creates no topic, so the queue gets a made-up topic id.
-            TopologyRequest::DeclareQueue { declaration, id, .. } => {
-                Change::SetQueue(Queue::on_topic(
-                    TopicId(uuid::Uuid::from_u64_pair(0, id)),
-                    self.with_default_type(declaration),
-                ))
-            }
+            TopologyRequest::DeclareQueue {
+                declaration, id, ..
+            } => Change::SetQueue(Queue::on_topic(
+                TopicId(uuid::Uuid::from_u64_pair(0, id)),
+                self.with_default_type(declaration),
+            )),
             TopologyRequest::Bind(binding) => Change::Bind(binding),
             TopologyRequest::SetQuorumDefault(host, is_quorum) => {
                 Change::SetQuorumDefault(host, is_quorum)
@@ -287,17 +310,27 @@ impl Topology {
             return declaration;
         }
 
-        let arguments: TableBuilder =
-            client_arguments.chain([(&b"x-queue-type"[..], Value::text("quorum"))]).collect();
-        QueueDeclaration { arguments: arguments.table().encoded().to_vec(), ..declaration }
+        let arguments: TableBuilder = client_arguments
+            .chain([(&b"x-queue-type"[..], Value::text("quorum"))])
+            .collect();
+        QueueDeclaration {
+            arguments: arguments.table().encoded().to_vec(),
+            ..declaration
+        }
     }
 
     /// Checks what every new object needs: its virtual host exists, and its name and arguments are within their limits.
     fn check_new_object(&self, name: &Name, arguments: &[u8]) -> Result<(), TopologyError> {
         if !self.has_host(&name.host) {
-            return Err(TopologyError::NotFound(format!("vhost '{}' not found", name.host)));
+            return Err(TopologyError::NotFound(format!(
+                "vhost '{}' not found",
+                name.host
+            )));
         }
-        ensure((1..=255).contains(&name.local.len()), format_args!("a name has 1 to 255 bytes"))?;
+        ensure(
+            (1..=255).contains(&name.local.len()),
+            format_args!("a name has 1 to 255 bytes"),
+        )?;
         ensure(
             arguments.len() <= ARGUMENTS_BYTES_MAX,
             format_args!("arguments take at most {ARGUMENTS_BYTES_MAX} bytes"),
@@ -320,7 +353,9 @@ impl Topology {
     /// Checks the declaration of an exchange. Returns whether it is new; an existing one has to be equivalent.
     fn check_exchange(
         &self,
-        exchange @ Exchange { name, arguments, .. }: &Exchange,
+        exchange @ Exchange {
+            name, arguments, ..
+        }: &Exchange,
     ) -> Result<bool, TopologyError> {
         forbid_default_exchange(&name.local)?;
         if let Some(current) = self.exchanges.get(name) {
@@ -351,7 +386,9 @@ impl Topology {
             ["hash-header", "hash-property"].map(|key| parse_table(arguments).get(key));
         let is_valid_property = |value| {
             header.is_none()
-                && ["message_id", "correlation_id", "timestamp"].map(Value::text).contains(&value)
+                && ["message_id", "correlation_id", "timestamp"]
+                    .map(Value::text)
+                    .contains(&value)
         };
         ensure(
             exchange.routing_type() != ExchangeType::ConsistentHash
@@ -366,7 +403,12 @@ impl Topology {
     /// Checks a binding, whose source and target must exist. Returns whether it is new.
     fn check_binding(
         &self,
-        binding @ Binding { source, key, target, arguments }: &Binding,
+        binding @ Binding {
+            source,
+            key,
+            target,
+            arguments,
+        }: &Binding,
     ) -> Result<bool, TopologyError> {
         forbid_default_exchange(&source.local)?;
         let kind = self
@@ -376,8 +418,13 @@ impl Topology {
             .routing_type();
         let (target_kind, name, exists) = match target {
             Target::Queue(name) => ("queue", name, self.queue(&source.host, name).is_some()),
-            Target::Exchange(name) => forbid_default_exchange(name)
-                .map(|()| ("exchange", name, self.exchange(&source.host, name).is_some()))?,
+            Target::Exchange(name) => forbid_default_exchange(name).map(|()| {
+                (
+                    "exchange",
+                    name,
+                    self.exchange(&source.host, name).is_some(),
+                )
+            })?,
         };
         if !exists {
             return Err(TopologyError::not_found(
@@ -390,7 +437,10 @@ impl Topology {
         }
 
         self.check_new_object(source, arguments)?;
-        ensure(key.len() <= 255, format_args!("a routing key has at most 255 bytes"))?;
+        ensure(
+            key.len() <= 255,
+            format_args!("a routing key has at most 255 bytes"),
+        )?;
         ensure(
             kind != ExchangeType::ConsistentHash || weight_of(key).is_some(),
             format_args!("The binding key must be an integer greater than 0"),
@@ -403,7 +453,9 @@ impl Topology {
         };
         ensure(
             mode.is_none_or(|value| {
-                ["all", "any", "all-with-x", "any-with-x"].map(Value::text).contains(&value)
+                ["all", "any", "all-with-x", "any-with-x"]
+                    .map(Value::text)
+                    .contains(&value)
             }),
             format_args!(
                 "Invalid x-match field value; expected all, any, all-with-x, or any-with-x"
@@ -415,6 +467,9 @@ impl Topology {
 
 /// Fails if the cluster already has `limit` objects of a kind. Otherwise returns `true`, which its callers pass on as "changed".
 fn check_count_limit(object_kind: &str, count: usize, limit: usize) -> Result<bool, TopologyError> {
-    ensure(count < limit, format_args!("the cluster has {limit} {object_kind}, which is its limit"))
-        .map(|()| true)
+    ensure(
+        count < limit,
+        format_args!("the cluster has {limit} {object_kind}, which is its limit"),
+    )
+    .map(|()| true)
 }

@@ -58,7 +58,10 @@ impl Topology {
             };
             // The default exchange routes to the queue that each key names.
             if exchange.name.local.is_empty() {
-                let keys = message.keys.iter().filter(|key| is_allowed(Hop::Named(key)));
+                let keys = message
+                    .keys
+                    .iter()
+                    .filter(|key| is_allowed(Hop::Named(key)));
                 queues.extend(keys.filter_map(|key| self.queue(host, key)));
             }
 
@@ -169,7 +172,11 @@ impl Topology {
         key: &str,
         on_match: &mut dyn FnMut(&'a Binding),
     ) {
-        let words: Vec<&str> = if key.is_empty() { Vec::new() } else { key.split('.').collect() };
+        let words: Vec<&str> = if key.is_empty() {
+            Vec::new()
+        } else {
+            key.split('.').collect()
+        };
         if words.is_empty() {
             self.for_each_with_key(source, "", on_match);
         }
@@ -194,11 +201,17 @@ impl Topology {
                 }
 
                 let fits = |count: &&usize| {
-                    words.get(**count).is_some_and(|word| next_word == "*" || next_word == *word)
+                    words
+                        .get(**count)
+                        .is_some_and(|word| next_word == "*" || next_word == *word)
                 };
                 let matched_counts: Vec<usize> = match (next_word, matched_counts.first()) {
                     ("#", Some(fewest)) => (*fewest..=words.len()).collect(),
-                    _ => matched_counts.iter().filter(fits).map(|count| count + 1).collect(),
+                    _ => matched_counts
+                        .iter()
+                        .filter(fits)
+                        .map(|count| count + 1)
+                        .collect(),
                 };
                 if matched_counts.last() == Some(&words.len()) {
                     self.for_each_with_key(source, &pattern, on_match);
@@ -228,9 +241,9 @@ fn routing_hash(arguments: Table<'_>, Envelope { keys, properties }: Envelope<'_
         (Some(name), _) => properties.header(name).and_then(Value::to_untyped_bytes),
         (_, Some("message_id")) => properties.message_id.map(Into::into),
         (_, Some("correlation_id")) => properties.correlation_id.map(Into::into),
-        (_, Some(_)) => {
-            properties.timestamp.map(|timestamp| timestamp.to_be_bytes().to_vec().into())
-        }
+        (_, Some(_)) => properties
+            .timestamp
+            .map(|timestamp| timestamp.to_be_bytes().to_vec().into()),
         _ => keys.first().map(|key| key.as_bytes().into()),
     };
     crc32c_parts(&[&bytes.unwrap_or_default()])
@@ -257,7 +270,10 @@ pub(super) fn weight_of(key: &str) -> Option<u32> {
 /// Whether a message's `headers` match the `arguments` of a binding at a headers exchange: all of them or any, as `x-match` says.
 /// A void argument asks only for the presence of a header.
 fn matches_headers(arguments: Table<'_>, headers: Table<'_>) -> bool {
-    let mode = arguments.get("x-match").and_then(Value::as_text).unwrap_or("all");
+    let mode = arguments
+        .get("x-match")
+        .and_then(Value::as_text)
+        .unwrap_or("all");
     // As in RabbitMQ, arguments that begin with `x-` count only in the modes `all-with-x` and `any-with-x`.
     let mut conditions = arguments.filter(|(name, _)| {
         *name != b"x-match" && (mode.ends_with("-with-x") || !name.starts_with(b"x-"))

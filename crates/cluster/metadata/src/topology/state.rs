@@ -223,7 +223,10 @@ impl Topology {
     /// The TTLs that a queue had before its present one, the oldest first.
     #[must_use]
     pub fn earlier_ttls(&self, topic: TopicId) -> &[EarlierTtl] {
-        self.earlier_ttls.get(&topic).map(Vec::as_slice).unwrap_or_default()
+        self.earlier_ttls
+            .get(&topic)
+            .map(Vec::as_slice)
+            .unwrap_or_default()
     }
 
     /// If a deleted queue has left its own topic to other readers, the offset after its last message in each partition. The next queue of
@@ -237,7 +240,9 @@ impl Topology {
     #[must_use]
     pub fn queue_start(&self, topic: TopicId, partition: i32) -> records::Offset {
         let starts = self.queue_starts(topic).unwrap_or_default();
-        let start = usize::try_from(partition).ok().and_then(|index| starts.get(index));
+        let start = usize::try_from(partition)
+            .ok()
+            .and_then(|index| starts.get(index));
         records::Offset(start.copied().unwrap_or(0))
     }
 
@@ -260,7 +265,8 @@ impl Topology {
     /// The queues of a virtual host, sorted.
     pub fn queues_in<'a>(&'a self, host: &'a str) -> impl Iterator<Item = &'a Arc<Queue>> {
         let rest = self.queues.iter_from(&|name| *name.host < *host);
-        rest.take_while(move |(name, _)| *name.host == *host).map(|(_, queue)| queue)
+        rest.take_while(move |(name, _)| *name.host == *host)
+            .map(|(_, queue)| queue)
     }
 
     /// A copy of `queue` with the policies that now apply to it, and with the effective arguments that follow from them.
@@ -315,7 +321,8 @@ impl Topology {
     /// Whether a queue exists still. A later one of its name does not count.
     #[must_use]
     pub fn has_queue(&self, queue: &Queue) -> bool {
-        self.queue_of(queue.topic).is_some_and(|current| current.id == queue.id)
+        self.queue_of(queue.topic)
+            .is_some_and(|current| current.id == queue.id)
     }
 
     /// All queues, sorted.
@@ -334,9 +341,11 @@ impl Topology {
         source: &'a Name,
         key: &str,
     ) -> impl Iterator<Item = &'a Arc<Binding>> + use<'a> {
-        let rest =
-            self.bindings.iter_from(&|binding| (&binding.source, &*binding.key) < (source, key));
-        rest.map(|(binding, ())| binding).take_while(move |binding| binding.source == *source)
+        let rest = self
+            .bindings
+            .iter_from(&|binding| (&binding.source, &*binding.key) < (source, key));
+        rest.map(|(binding, ())| binding)
+            .take_while(move |binding| binding.source == *source)
     }
 
     /// The bindings that lead to a queue or an exchange.
@@ -385,14 +394,17 @@ impl Topology {
                 self.remove_exchanges(names);
 
                 for policy in Vec::from_iter(
-                    self.policies().filter(|policy| policy.name.host == *host).cloned(),
+                    self.policies()
+                        .filter(|policy| policy.name.host == *host)
+                        .cloned(),
                 ) {
                     self.policies.remove(&policy.name);
                     self.authors.remove(&Route::Policy(policy.name.clone()));
                 }
 
-                let operator_policies =
-                    self.operator_policies().filter(|policy| policy.name.host == *host);
+                let operator_policies = self
+                    .operator_policies()
+                    .filter(|policy| policy.name.host == *host);
                 for policy in Vec::from_iter(operator_policies.cloned()) {
                     self.operator_policies.remove(&policy.name);
                 }
@@ -401,13 +413,20 @@ impl Topology {
                 self.parameters.remove_host(host);
             }
             Change::AddExchange(exchange @ Exchange { name, .. }) => {
-                let policy =
-                    best_policy(&self.policies, &name.host, |policy| policy.is_for_exchange(name));
-                self.exchanges
-                    .insert(name.clone(), Arc::new(Exchange { policy, ..exchange.clone() }));
+                let policy = best_policy(&self.policies, &name.host, |policy| {
+                    policy.is_for_exchange(name)
+                });
+                self.exchanges.insert(
+                    name.clone(),
+                    Arc::new(Exchange {
+                        policy,
+                        ..exchange.clone()
+                    }),
+                );
             }
             Change::SetPolicy(policy) => {
-                self.policies.insert(policy.name.clone(), Arc::new(policy.clone()));
+                self.policies
+                    .insert(policy.name.clone(), Arc::new(policy.clone()));
                 self.reapply_policies(&policy.name, Some(policy));
             }
             Change::RemovePolicy(name) => {
@@ -416,7 +435,8 @@ impl Topology {
                 self.reapply_policies(name, None);
             }
             Change::SetOperatorPolicy(policy) => {
-                self.operator_policies.insert(policy.name.clone(), Arc::new(policy.clone()));
+                self.operator_policies
+                    .insert(policy.name.clone(), Arc::new(policy.clone()));
                 self.reapply_policies(&policy.name, Some(policy));
             }
             Change::RemoveOperatorPolicy(name) => {
@@ -445,11 +465,14 @@ impl Topology {
             Change::SetQueue(queue) => {
                 let name = &queue.declaration.name;
                 self.by_topic.insert(queue.topic, name.clone());
-                self.queues.insert(name.clone(), Arc::new(self.with_policies(queue)));
+                self.queues
+                    .insert(name.clone(), Arc::new(self.with_policies(queue)));
             }
             Change::RemoveQueue(topic) => {
                 self.queue_starts.remove(topic);
-                let Some(name) = self.by_topic.remove(topic) else { return };
+                let Some(name) = self.by_topic.remove(topic) else {
+                    return;
+                };
                 self.queues.remove(&name);
                 self.authors.remove(&Route::Queue(name.clone()));
                 self.retained_dead_letters.remove(topic);
@@ -464,7 +487,11 @@ impl Topology {
             Change::Bind(binding) => {
                 let binding = Arc::new(binding.clone());
                 self.by_target.insert(
-                    (binding.source.host.clone(), binding.target.clone(), binding.clone()),
+                    (
+                        binding.source.host.clone(),
+                        binding.target.clone(),
+                        binding.clone(),
+                    ),
                     (),
                 );
                 self.bindings.insert(binding, ());
@@ -508,10 +535,15 @@ impl Topology {
         for binding in bindings {
             let source = &binding.source;
             // `authors` has the user who set up each route.
-            self.authors.remove(&Route::Binding(Binding::clone(&binding)));
-            self.by_target.remove(&(source.host.clone(), binding.target.clone(), binding.clone()));
+            self.authors
+                .remove(&Route::Binding(Binding::clone(&binding)));
+            self.by_target
+                .remove(&(source.host.clone(), binding.target.clone(), binding.clone()));
             if self.bindings.remove(&binding).is_some()
-                && self.exchanges.get(source).is_some_and(|exchange| exchange.is_auto_delete)
+                && self
+                    .exchanges
+                    .get(source)
+                    .is_some_and(|exchange| exchange.is_auto_delete)
                 && self.bindings_from(source, "").next().is_none()
             {
                 unused.push(source.clone());
@@ -537,18 +569,24 @@ impl Topology {
 
     /// The changes that rebuild this AMQP topology from the default one, for a snapshot.
     pub(crate) fn to_changes(&self) -> impl Iterator<Item = Change> {
-        let hosts =
-            self.hosts().filter(|host| ***host != *DEFAULT_HOST).cloned().map(Change::AddHost);
+        let hosts = self
+            .hosts()
+            .filter(|host| ***host != *DEFAULT_HOST)
+            .cloned()
+            .map(Change::AddHost);
         let exchanges = self
             .exchanges()
             .filter(|exchange| !exchange.is_predeclared())
             .map(|exchange| Change::AddExchange((**exchange).clone()));
-        let queues = self.queues().map(|queue| Change::SetQueue((**queue).clone()));
+        let queues = self
+            .queues()
+            .map(|queue| Change::SetQueue((**queue).clone()));
         let authors = self
             .authors()
             .map(|(route, author)| Change::SetAuthor(route.clone(), Some(author.clone())));
         let retained_dead_letters = self.retained_dead_letters.iter().flat_map(|(topic, ends)| {
-            ends.iter().map(|(partition, end)| Change::RetainDeadLetters(*topic, *partition, *end))
+            ends.iter()
+                .map(|(partition, end)| Change::RetainDeadLetters(*topic, *partition, *end))
         });
 
         hosts
@@ -557,7 +595,10 @@ impl Topology {
                     .iter()
                     .map(|(host, ())| Change::SetQuorumDefault(host.clone(), true)),
             )
-            .chain(self.policies().map(|policy| Change::SetPolicy((**policy).clone())))
+            .chain(
+                self.policies()
+                    .map(|policy| Change::SetPolicy((**policy).clone())),
+            )
             .chain(
                 self.operator_policies()
                     .map(|policy| Change::SetOperatorPolicy((**policy).clone())),
@@ -570,7 +611,10 @@ impl Topology {
                     .map(|(topic, starts)| Change::SetQueueStarts(*topic, starts.clone())),
             )
             .chain(queues)
-            .chain(self.bindings().map(|binding| Change::Bind((**binding).clone())))
+            .chain(
+                self.bindings()
+                    .map(|binding| Change::Bind((**binding).clone())),
+            )
             .chain(authors)
             .chain(retained_dead_letters)
             .chain(
@@ -587,8 +631,9 @@ fn best_policy(
     host: &str,
     applies: impl Fn(&Policy) -> bool,
 ) -> Option<Arc<Policy>> {
-    let host_policies =
-        policies.iter_from(&|name| *name.host < *host).take_while(|(name, _)| *name.host == *host);
+    let host_policies = policies
+        .iter_from(&|name| *name.host < *host)
+        .take_while(|(name, _)| *name.host == *host);
     host_policies
         .map(|(_, policy)| policy)
         .filter(|policy| applies(policy))

@@ -24,7 +24,10 @@ impl Retention {
         [
             ("retention.ms", self.age_ms.unwrap_or(-1)),
             ("retention.bytes", self.bytes.unwrap_or(-1)),
-            ("segment.bytes", segment_bytes.clamp(SEGMENT_BYTES_MIN, SEGMENT_BYTES_MAX)),
+            (
+                "segment.bytes",
+                segment_bytes.clamp(SEGMENT_BYTES_MIN, SEGMENT_BYTES_MAX),
+            ),
         ]
     }
 }
@@ -62,7 +65,18 @@ mod tests {
             ["90s", "2m", "1h", "7D", "1M", "1Y"].map(|text| parse_age_ms(text).unwrap() / 1_000),
             [90, 120, 3_600, 604_800, 2_592_000, 31_536_000]
         );
-        for text in ["", "s", "10", "1d", "-1s", "+1s", "1.5h", " 1h", "1é", "4000000000Y"] {
+        for text in [
+            "",
+            "s",
+            "10",
+            "1d",
+            "-1s",
+            "+1s",
+            "1.5h",
+            " 1h",
+            "1é",
+            "4000000000Y",
+        ] {
             assert_eq!(parse_age_ms(text), None, "{text}");
         }
     }

@@ -57,9 +57,17 @@ fn bind(topology: &mut Topology, source: &str, key: &str, target: Target) {
 }
 
 fn routed(topology: &Topology, exchange: &str, key: &str) -> Vec<String> {
-    let message = Envelope { keys: &[key], properties: &Properties::default() };
-    let queues = topology.route(topology.exchange("/", exchange).unwrap(), message, &|_| true);
-    queues.iter().map(|it| it.declaration.name.local.to_string()).collect()
+    let message = Envelope {
+        keys: &[key],
+        properties: &Properties::default(),
+    };
+    let queues = topology.route(topology.exchange("/", exchange).unwrap(), message, &|_| {
+        true
+    });
+    queues
+        .iter()
+        .map(|it| it.declaration.name.local.to_string())
+        .collect()
 }
 
 /// All sequences of up to four of these words.
@@ -72,7 +80,10 @@ fn sequences(words: &[&str]) -> Vec<String> {
         )
     };
     let first = words.iter().map(|it| it.to_string()).collect();
-    std::iter::successors(Some(first), longer).take(4).flatten().collect()
+    std::iter::successors(Some(first), longer)
+        .take(4)
+        .flatten()
+        .collect()
 }
 
 #[test]
@@ -94,12 +105,20 @@ fn the_search_of_patterns_finds_what_trying_each_finds() {
     let patterns = sequences(&["a", "a-", "", "*", "#"]);
     for pattern in &patterns {
         add_queue(&mut topology, pattern);
-        bind(&mut topology, "amq.topic", pattern, Target::Queue(pattern.as_str().into()));
+        bind(
+            &mut topology,
+            "amq.topic",
+            pattern,
+            Target::Queue(pattern.as_str().into()),
+        );
     }
 
     for key in sequences(&["a", "a-", "", "#"]) {
-        let expected: Vec<_> =
-            patterns.iter().filter(|it| matches(&words(it), &words(&key))).cloned().collect();
+        let expected: Vec<_> = patterns
+            .iter()
+            .filter(|it| matches(&words(it), &words(&key)))
+            .cloned()
+            .collect();
         assert_eq!(routed(&topology, "amq.topic", &key), expected, "{key}");
     }
 }
@@ -124,7 +143,9 @@ fn circles_of_exchanges_end_and_alternates_get_the_rest() {
 fn a_queue_takes_its_bindings_and_unused_exchanges_with_it() {
     let mut topology = Topology::default();
     let topic = add_queue(&mut topology, "q");
-    ["near", "far"].iter().for_each(|it| add_exchange(&mut topology, it, "none"));
+    ["near", "far"]
+        .iter()
+        .for_each(|it| add_exchange(&mut topology, it, "none"));
     bind(&mut topology, "near", "", Target::Queue("q".into()));
     bind(&mut topology, "far", "", Target::Exchange("near".into()));
     let mut copy = Topology::default();
@@ -158,11 +179,24 @@ fn the_best_policy_applies_to_old_and_new_queues_until_it_is_removed() {
 
     let limit = |count| ("max-length", Value::long(count));
     for policy in [
-        policy("all", r"^(?!amq\.)", 0, &[limit(10), ("alternate-exchange", Value::text("rest"))]),
+        policy(
+            "all",
+            r"^(?!amq\.)",
+            0,
+            &[limit(10), ("alternate-exchange", Value::text("rest"))],
+        ),
         policy("some", "der", 1, &[limit(5)]),
-        policy("for quorum queues", "", 9, &[limit(1), ("delivery-limit", Value::long(3))]),
+        policy(
+            "for quorum queues",
+            "",
+            9,
+            &[limit(1), ("delivery-limit", Value::long(3))],
+        ),
     ] {
-        assert_eq!(topology.is_changed_by(&TopologyRequest::SetPolicy(policy.clone())), Ok(true));
+        assert_eq!(
+            topology.is_changed_by(&TopologyRequest::SetPolicy(policy.clone())),
+            Ok(true)
+        );
         topology.apply(&Change::SetPolicy(policy));
     }
 
@@ -188,7 +222,10 @@ fn a_policy_with_a_typing_error_is_refused() {
         ("", "overflow", Value::text("reject")),
     ] {
         let request = TopologyRequest::SetPolicy(policy("p", pattern, 0, &[(key, value)]));
-        assert!(Topology::default().is_changed_by(&request).is_err(), "{pattern} {key}");
+        assert!(
+            Topology::default().is_changed_by(&request).is_err(),
+            "{pattern} {key}"
+        );
     }
 }
 
@@ -213,7 +250,12 @@ fn a_hash_follows_the_weights_and_a_new_queue_takes_only_its_share() {
     let (_, before, after) = (add("q1", "1"), add("q2", "1"), add("q3", "2"));
     let share = |queue| (after.iter().filter(|it| *it == queue).count() + 125) / 250;
     assert_eq!(["q1", "q2", "q3"].map(share), [4, 4, 8]);
-    assert!(before.iter().zip(&after).all(|(before, after)| before == after || after == "q3"));
+    assert!(
+        before
+            .iter()
+            .zip(&after)
+            .all(|(before, after)| before == after || after == "q3")
+    );
 }
 
 fn declared(name: &str, arguments: &[(&str, Value<'_>)]) -> QueueDeclaration {
@@ -230,10 +272,17 @@ fn declared(name: &str, arguments: &[(&str, Value<'_>)]) -> QueueDeclaration {
 #[test]
 fn only_a_new_queue_of_an_upgraded_cluster_has_priorities_above_31() {
     let given = declared("jobs", &[("x-max-priority", Value::long(100))]);
-    let highest =
-        |stored: &QueueDeclaration| QueueArguments::read(stored).unwrap().priority_level(u8::MAX);
+    let highest = |stored: &QueueDeclaration| {
+        QueueArguments::read(stored)
+            .unwrap()
+            .priority_level(u8::MAX)
+    };
 
-    assert_eq!(highest(&given), 31, "the stored progress of an older queue has 32 levels");
+    assert_eq!(
+        highest(&given),
+        31,
+        "the stored progress of an older queue has 32 levels"
+    );
     assert_eq!(highest(&given.into_stored()), 100);
 }
 
@@ -241,37 +290,70 @@ fn only_a_new_queue_of_an_upgraded_cluster_has_priorities_above_31() {
 fn an_operator_policy_only_lowers_the_limits_of_a_policy() {
     let mut topology = Topology::default();
     add_queue(&mut topology, "orders");
-    let keys =
-        |length, ttl| [("max-length", Value::long(length)), ("message-ttl", Value::long(ttl))];
+    let keys = |length, ttl| {
+        [
+            ("max-length", Value::long(length)),
+            ("message-ttl", Value::long(ttl)),
+        ]
+    };
     let limits = |it: &Topology| {
         let rules = &it.queue("/", "orders").unwrap().arguments;
         [rules.length_max, rules.message_ttl_ms].map(Option::unwrap)
     };
 
-    topology.apply(&Change::SetOperatorPolicy(policy("same name", "", 0, &keys(5, 900))));
+    topology.apply(&Change::SetOperatorPolicy(policy(
+        "same name",
+        "",
+        0,
+        &keys(5, 900),
+    )));
     assert_eq!(limits(&topology), [5, 900]);
-    topology.apply(&Change::SetPolicy(policy("same name", "", 9, &keys(50, 90))));
+    topology.apply(&Change::SetPolicy(policy(
+        "same name",
+        "",
+        9,
+        &keys(50, 90),
+    )));
     assert_eq!(limits(&topology), [5, 90]);
     topology.apply(&Change::RemoveOperatorPolicy(Name::new("/", "same name")));
     assert_eq!(limits(&topology), [50, 90]);
 
     let redirecting = policy("p", "", 0, &[("dead-letter-exchange", Value::text("mine"))]);
-    assert!(topology.is_changed_by(&TopologyRequest::SetOperatorPolicy(redirecting)).is_err());
+    assert!(
+        topology
+            .is_changed_by(&TopologyRequest::SetOperatorPolicy(redirecting))
+            .is_err()
+    );
 }
 
 #[test]
 fn a_snapshot_has_the_parameters_and_a_virtual_host_takes_its_own_with_it() {
     let mut topology = Topology::default();
-    let of = TopicUser { user: "ann".into(), exchange: Name::new("/", "amq.topic") };
-    let patterns = KeyPatterns { write: "^a".to_owned(), read: "^b".to_owned() };
-    topology.apply(&Change::SetParameter(Parameter::TopicPermission(of, Some(patterns))));
+    let of = TopicUser {
+        user: "ann".into(),
+        exchange: Name::new("/", "amq.topic"),
+    };
+    let patterns = KeyPatterns {
+        write: "^a".to_owned(),
+        read: "^b".to_owned(),
+    };
+    topology.apply(&Change::SetParameter(Parameter::TopicPermission(
+        of,
+        Some(patterns),
+    )));
     let before = topology.clone();
 
     let imposed = policy("p", "", 0, &[("max-length", Value::long(1))]);
-    let description = Description { text: "The shop".to_owned(), tags: Vec::new() };
+    let description = Description {
+        text: "The shop".to_owned(),
+        tags: Vec::new(),
+    };
     for change in [
         Change::AddHost("shop".into()),
-        Change::SetOperatorPolicy(Policy { name: Name::new("shop", "p"), ..imposed }),
+        Change::SetOperatorPolicy(Policy {
+            name: Name::new("shop", "p"),
+            ..imposed
+        }),
         Change::SetParameter(Parameter::Description("shop".into(), description)),
         Change::SetParameter(Parameter::Limit(Limit::HostQueues("shop".into()), Some(3))),
     ] {
@@ -290,14 +372,20 @@ fn the_limit_on_bytes_of_a_stream_queue_drops_nothing_from_its_head() {
     let kind = ("x-queue-type", Value::text("stream"));
     let bytes = ("x-max-length-bytes", Value::long(9));
 
-    let rules =
-        QueueArguments::read(&declared("log", &[kind, bytes, ("x-max-age", Value::text("2m"))]))
-            .unwrap();
+    let rules = QueueArguments::read(&declared(
+        "log",
+        &[kind, bytes, ("x-max-age", Value::text("2m"))],
+    ))
+    .unwrap();
 
     assert!(!rules.is_limited());
     assert_eq!(
         rules.retention,
-        Retention { age_ms: Some(120_000), bytes: Some(9), segment_bytes: None }
+        Retention {
+            age_ms: Some(120_000),
+            bytes: Some(9),
+            segment_bytes: None
+        }
     );
     assert!(
         QueueArguments::read(&declared("log", &[kind, ("x-message-ttl", Value::long(1))])).is_err()

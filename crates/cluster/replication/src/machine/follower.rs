@@ -82,7 +82,10 @@ impl Follower {
             // It has been in sync since any unclean election, so it has nothing left to discard.
             LeaderEpoch(0)
         } else {
-            image.election_state.unclean_epoch().max(image.election_state.last_loss_epoch())
+            image
+                .election_state
+                .unclean_epoch()
+                .max(image.election_state.last_loss_epoch())
         };
         Follower {
             leader,
@@ -111,7 +114,10 @@ impl Follower {
         // Logs with the same end and the same last epoch are the same. The end alone does not tell: the log
         // may have been truncated and have grown again since.
         if fetch_position
-            != (FetchPosition { log_end: log.log_end(), last_epoch: log.last_epoch() })
+            != (FetchPosition {
+                log_end: log.log_end(),
+                last_epoch: log.last_epoch(),
+            })
         {
             return FollowerAction::Ignore;
         }
@@ -135,7 +141,11 @@ impl Follower {
             // The leader cannot compare the logs below `end`, and knows only that it lacks our last
             // epoch. See `end_of_unknown_epoch`.
             let is_incomparable = epoch == LeaderEpoch::NONE && log.last_epoch() > epoch;
-            let epoch = if is_incomparable { LeaderEpoch(log.last_epoch().0 - 1) } else { epoch };
+            let epoch = if is_incomparable {
+                LeaderEpoch(log.last_epoch().0 - 1)
+            } else {
+                epoch
+            };
             // It has a later epoch at `end`, which is evidence only if that offset is committed here.
             let lacks_evidence = is_incomparable && end >= high_watermark;
 

@@ -121,6 +121,8 @@ pub(super) fn truncation_offset(
     epoch: LeaderEpoch,
     leader_end: Offset,
 ) -> Offset {
-    let local_end = log.end_of_epoch(epoch).map_or(log.log_end(), |(_, local_end)| local_end);
+    let local_end = log
+        .end_of_epoch(epoch)
+        .map_or(log.log_end(), |(_, local_end)| local_end);
     local_end.min(leader_end)
 }

@@ -128,8 +128,14 @@ impl Leader {
         self.pending_isr_change = None;
         self.has_eligible_leader_replicas = !image.election_state.eligible.is_empty()
             && !is_injected_by_test(InjectedBug::EligibleReplicaIsIgnored);
-        self.followers.retain(|follower| image.replicas.contains(&follower.node));
-        for node in image.replicas.iter().copied().filter(|node| *node != local_node) {
+        self.followers
+            .retain(|follower| image.replicas.contains(&follower.node));
+        for node in image
+            .replicas
+            .iter()
+            .copied()
+            .filter(|node| *node != local_node)
+        {
             if !self.followers.iter().any(|follower| follower.node == node) {
                 self.followers.push(FollowerProgress::new(node));
             }
@@ -159,7 +165,10 @@ impl Leader {
         high_watermark: Offset,
     ) {
         let epoch_start = self.epoch_start_offset;
-        let Some(follower) = self.followers.iter_mut().find(|follower| follower.node == fetch.node)
+        let Some(follower) = self
+            .followers
+            .iter_mut()
+            .find(|follower| follower.node == fetch.node)
         else {
             return;
         };
@@ -186,7 +195,10 @@ impl Leader {
         } else {
             LogStartState::Complete
         };
-        if follower.catch_up_target.is_some_and(|target| fetch.offset >= target.offset) {
+        if follower
+            .catch_up_target
+            .is_some_and(|target| fetch.offset >= target.offset)
+        {
             follower.catch_up_target = None;
             follower.is_lagging = false;
         }
@@ -237,7 +249,10 @@ impl Leader {
             match follower.catch_up_target {
                 Some(target) => follower.is_lagging |= now.saturating_sub(target.since) > max_lag,
                 None if follower.is_behind(log_end) => {
-                    follower.catch_up_target = Some(CatchUpTarget { offset: log_end, since: now });
+                    follower.catch_up_target = Some(CatchUpTarget {
+                        offset: log_end,
+                        since: now,
+                    });
                 }
                 None => {}
             }
@@ -285,8 +300,10 @@ impl Leader {
             }
         }
 
-        self.pending_isr_change =
-            Some(PendingIsrChange { followers: isr_followers.clone(), needs_retry: false });
+        self.pending_isr_change = Some(PendingIsrChange {
+            followers: isr_followers.clone(),
+            needs_retry: false,
+        });
         Some(isr_followers)
     }
 
@@ -332,12 +349,16 @@ impl Leader {
             return None;
         }
 
-        let counted_followers =
-            self.followers.iter().filter(|follower| follower.counts_for_high_watermark());
-        let followers_end =
-            counted_followers.map(|follower| follower.stored_end.unwrap_or(Offset::ZERO)).min();
-        let committed_end = followers_end
-            .map_or(self.stored_end, |followers_end| followers_end.min(self.stored_end));
+        let counted_followers = self
+            .followers
+            .iter()
+            .filter(|follower| follower.counts_for_high_watermark());
+        let followers_end = counted_followers
+            .map(|follower| follower.stored_end.unwrap_or(Offset::ZERO))
+            .min();
+        let committed_end = followers_end.map_or(self.stored_end, |followers_end| {
+            followers_end.min(self.stored_end)
+        });
         if is_injected_by_test(InjectedBug::HighWatermarkOneTooHigh) {
             return Some(committed_end.next());
         }
@@ -347,13 +368,19 @@ impl Leader {
     /// Whether a follower is in the ISR.
     #[must_use]
     pub fn is_in_isr(&self, node: NodeId) -> bool {
-        self.followers.iter().any(|follower| follower.node == node && follower.is_in_isr)
+        self.followers
+            .iter()
+            .any(|follower| follower.node == node && follower.is_in_isr)
     }
 
     /// How many replicas are in sync, with the leader.
     #[must_use]
     pub fn isr_size(&self) -> usize {
-        1 + self.followers.iter().filter(|follower| follower.is_in_isr).count()
+        1 + self
+            .followers
+            .iter()
+            .filter(|follower| follower.is_in_isr)
+            .count()
     }
 
     /// Whether the metadata names eligible leader replicas (KIP-966) outside the ISR. The leader then commits nothing, whatever this node's settings say.
@@ -405,7 +432,8 @@ impl FollowerProgress {
     }
 
     fn is_behind(&self, log_end: Offset) -> bool {
-        self.stored_end.is_none_or(|stored_end| stored_end < log_end)
+        self.stored_end
+            .is_none_or(|stored_end| stored_end < log_end)
     }
 
     /// Whether this follower should be in the ISR. To join, it needs all committed records: those below the high watermark, and those below `epoch_start`, which an earlier leader may have committed. `is_eligible` says whether a node is alive in the given broker epoch.

@@ -77,7 +77,11 @@ fn a_copy_of_a_refused_request_does_not_change_the_in_sync_set() {
 #[test]
 fn a_seed_gives_the_same_schedule_again() {
     for seed in 0..20 {
-        assert_eq!(run_schedule(seed, false), run_schedule(seed, false), "seed {seed}");
+        assert_eq!(
+            run_schedule(seed, false),
+            run_schedule(seed, false),
+            "seed {seed}"
+        );
     }
 }
 

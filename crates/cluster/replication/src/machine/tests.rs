@@ -30,7 +30,10 @@ fn image(leader: i32, epoch: i32, partition_epoch: i32, isr: &[i32]) -> Partitio
 fn leader(isr: &[i32]) -> Replica {
     let mut replica = Replica::new(NodeId(1), Offset::ZERO);
     replica.set_min_in_sync(1);
-    let ends = LogEnds { log_end: Offset(10), stored_end: Offset(10) };
+    let ends = LogEnds {
+        log_end: Offset(10),
+        stored_end: Offset(10),
+    };
     replica.apply_metadata(&image(1, 0, 0, isr), Some(ends));
     replica
 }
@@ -53,16 +56,25 @@ fn the_slowest_replica_in_sync_holds_the_high_watermark() {
         None,
         "nothing is known of 3"
     );
-    assert_eq!(replica.on_follower_fetch(fetched(3, 4), Offset(10)), Some(Offset(4)));
+    assert_eq!(
+        replica.on_follower_fetch(fetched(3, 4), Offset(10)),
+        Some(Offset(4))
+    );
     assert!(!replica.is_high_watermark_current());
-    assert_eq!(replica.on_follower_fetch(fetched(3, 10), Offset(10)), Some(Offset(10)));
+    assert_eq!(
+        replica.on_follower_fetch(fetched(3, 10), Offset(10)),
+        Some(Offset(10))
+    );
     assert!(replica.is_high_watermark_current());
 }
 
 #[test]
 fn a_replica_that_lacks_the_oldest_records_is_not_in_sync() {
     let mut replica = leader(&[1, 2]);
-    let later = FollowerFetch { starts_after_leader: true, ..fetched(2, 10) };
+    let later = FollowerFetch {
+        starts_after_leader: true,
+        ..fetched(2, 10)
+    };
     replica.on_follower_fetch(later, Offset(10));
     replica.set_starts_late(NodeId(2), true);
     assert_eq!(replica.propose_isr(|_, _| true), Some(Vec::new()));
@@ -83,10 +95,17 @@ fn a_replica_that_lacks_the_oldest_records_is_not_in_sync() {
 fn a_replica_that_starts_later_joins_only_after_a_look_at_what_it_lacks() {
     let mut replica = leader(&[1]);
     replica.on_follower_fetch(
-        FollowerFetch { starts_after_leader: true, ..fetched(2, 10) },
+        FollowerFetch {
+            starts_after_leader: true,
+            ..fetched(2, 10)
+        },
         Offset(10),
     );
-    assert_eq!(replica.propose_isr(|_, _| true), None, "it could be elected before the look");
+    assert_eq!(
+        replica.propose_isr(|_, _| true),
+        None,
+        "it could be elected before the look"
+    );
     replica.set_starts_late(NodeId(2), false);
     assert_eq!(replica.propose_isr(|_, _| true), Some(vec![(NodeId(2), 5)]));
 }
@@ -108,9 +127,16 @@ fn a_slow_replica_leaves_after_the_lag_and_counts_until_the_metadata_says_so() {
     replica.check_follower_lag(at(100), LAG_MAX, Offset(10));
     assert_eq!(replica.propose_isr(|_, _| true), None);
     replica.check_follower_lag(at(131), LAG_MAX, Offset(10));
-    assert_eq!(replica.propose_isr(|_, _| true), Some(vec![]), "only the leader is left");
+    assert_eq!(
+        replica.propose_isr(|_, _| true),
+        Some(vec![]),
+        "only the leader is left"
+    );
     assert_eq!(replica.high_watermark(), Offset(7));
-    assert_eq!(replica.apply_metadata(&image(1, 0, 1, &[1]), None), Some(Offset(10)));
+    assert_eq!(
+        replica.apply_metadata(&image(1, 0, 1, &[1]), None),
+        Some(Offset(10))
+    );
 }
 
 #[test]
@@ -134,7 +160,13 @@ fn the_last_fetches_of_a_node_that_stops_hold_nothing_up() {
     replica.on_follower_fetch(fetched(2, 10), Offset(10));
     assert_eq!(replica.on_stored(Offset(20)), Some(Offset(20)));
     replica.check_follower_lag(Duration::ZERO, LAG_MAX, Offset(20));
-    replica.on_follower_fetch(FollowerFetch { is_alive: false, ..fetched(2, 20) }, Offset(20));
+    replica.on_follower_fetch(
+        FollowerFetch {
+            is_alive: false,
+            ..fetched(2, 20)
+        },
+        Offset(20),
+    );
     assert_eq!(replica.on_stored(Offset(30)), Some(Offset(30)));
 }
 
@@ -152,7 +184,11 @@ fn a_replica_joins_under_a_steady_load() {
         None,
         "it waits for the replica that is about to join"
     );
-    assert_eq!(replica.propose_isr(|_, _| true), None, "it does not have all committed records");
+    assert_eq!(
+        replica.propose_isr(|_, _| true),
+        None,
+        "it does not have all committed records"
+    );
 
     replica.on_follower_fetch(fetched(2, 20), Offset(30));
     assert_eq!(
@@ -160,12 +196,22 @@ fn a_replica_joins_under_a_steady_load() {
         None,
         "another process of the node is registered"
     );
-    assert_eq!(replica.propose_isr(|_, epoch| epoch == 5), Some(vec![(NodeId(2), 5)]));
-    assert_eq!(replica.on_stored(Offset(40)), None, "it may be in the set already");
+    assert_eq!(
+        replica.propose_isr(|_, epoch| epoch == 5),
+        Some(vec![(NodeId(2), 5)])
+    );
+    assert_eq!(
+        replica.on_stored(Offset(40)),
+        None,
+        "it may be in the set already"
+    );
 
     replica.on_isr_change_rejected();
     replica.check_follower_lag(Duration::ZERO, LAG_MAX, Offset(40));
-    assert_eq!(replica.check_follower_lag(Duration::ZERO, LAG_MAX, Offset(40)), Some(Offset(40)));
+    assert_eq!(
+        replica.check_follower_lag(Duration::ZERO, LAG_MAX, Offset(40)),
+        Some(Offset(40))
+    );
 }
 
 #[test]
@@ -175,7 +221,10 @@ fn the_controller_is_never_asked_for_the_set_that_it_has() {
     // Node 2 dies after the first look at it. The set without it would be the present one.
     let looks = std::cell::Cell::new(0);
     let dies = |node, _| node == NodeId(2) && looks.replace(looks.get() + 1) == 0;
-    assert_eq!(replica.propose_isr(dies), Some(vec![(NodeId(2), 5), (NodeId(3), -1)]));
+    assert_eq!(
+        replica.propose_isr(dies),
+        Some(vec![(NodeId(2), 5), (NodeId(3), -1)])
+    );
 }
 
 #[test]
@@ -192,7 +241,10 @@ fn an_unanswered_change_counts_until_the_metadata_says_more() {
 
     assert_eq!(replica.on_stored(Offset(20)), None);
     assert_eq!(replica.propose_isr(|_, _| false), asked, "the same again");
-    assert_eq!(replica.apply_metadata(&image(1, 0, 1, &[1]), None), Some(Offset(20)));
+    assert_eq!(
+        replica.apply_metadata(&image(1, 0, 1, &[1]), None),
+        Some(Offset(20))
+    );
 }
 
 /// A log with records of epoch 0 up to 5, and of another epoch after that.
@@ -229,8 +281,14 @@ impl EpochHistory for Log {
 
 #[test]
 fn a_follower_truncates_but_not_what_is_committed() {
-    let leader = Log { end: 8, last_epoch: 2 };
-    let mut follower = Log { end: 9, last_epoch: 1 };
+    let leader = Log {
+        end: 8,
+        last_epoch: 2,
+    };
+    let mut follower = Log {
+        end: 9,
+        last_epoch: 1,
+    };
     let epoch = LeaderEpoch(2);
     let standing = compare_logs(&leader, epoch, Offset(9), LeaderEpoch(1));
     assert_eq!(standing, LogComparison::Diverges(LeaderEpoch(0), Offset(5)));
@@ -243,10 +301,18 @@ fn a_follower_truncates_but_not_what_is_committed() {
     let answered = |high_watermark, log: &Log, committed_records| {
         let mut replica = Replica::new(NodeId(2), Offset(high_watermark));
         replica.apply_metadata(&image(1, 2, 0, &[1]), None);
-        let asked = FetchPosition { log_end: Offset(9), last_epoch: LeaderEpoch(1) };
-        replica.on_fetch_response(log, asked, &state, committed_records).0
+        let asked = FetchPosition {
+            log_end: Offset(9),
+            last_epoch: LeaderEpoch(1),
+        };
+        replica
+            .on_fetch_response(log, asked, &state, committed_records)
+            .0
     };
-    assert_eq!(answered(5, &follower, CommittedRecords::Keep), FollowerAction::Truncate(Offset(5)));
+    assert_eq!(
+        answered(5, &follower, CommittedRecords::Keep),
+        FollowerAction::Truncate(Offset(5))
+    );
     assert_eq!(
         answered(6, &follower, CommittedRecords::Keep),
         FollowerAction::KeepCommitted(Offset(5))
@@ -263,34 +329,58 @@ fn a_follower_truncates_but_not_what_is_committed() {
         "the log has changed since"
     );
     // Nobody but the leader of epoch 2 writes records of epoch 2.
-    assert_eq!(compare_logs(&leader, epoch, Offset(9), epoch), LogComparison::Ahead);
+    assert_eq!(
+        compare_logs(&leader, epoch, Offset(9), epoch),
+        LogComparison::Ahead
+    );
 }
 
 #[test]
 fn a_follower_deposes_a_leader_that_lacks_its_epoch_only_with_evidence() {
-    let follower = Log { end: 9, last_epoch: 1 };
+    let follower = Log {
+        end: 9,
+        last_epoch: 1,
+    };
     let answered = |settled, diverging| {
         let mut image = image(1, 2, 0, &[1]);
         image.election_state = image.election_state.with_replicated_offset(Offset(settled));
         let mut replica = Replica::new(NodeId(2), Offset(9));
         replica.apply_metadata(&image, None);
 
-        let asked = FetchPosition { log_end: Offset(9), last_epoch: LeaderEpoch(1) };
+        let asked = FetchPosition {
+            log_end: Offset(9),
+            last_epoch: LeaderEpoch(1),
+        };
         let diverging = Some(diverging);
-        let leader = LeaderLogState { high_watermark: Offset(0), log_start: Offset(0), diverging };
-        replica.on_fetch_response(&follower, asked, &leader, CommittedRecords::Keep).0
+        let leader = LeaderLogState {
+            high_watermark: Offset(0),
+            log_start: Offset(0),
+            diverging,
+        };
+        replica
+            .on_fetch_response(&follower, asked, &leader, CommittedRecords::Keep)
+            .0
     };
 
     let gap_until = |end| (LeaderEpoch::NONE, Offset(end));
-    assert_eq!(answered(10, gap_until(12)), FollowerAction::TruncateFully(Offset::ZERO));
-    assert_eq!(answered(9, gap_until(12)), FollowerAction::QuarantineAndTruncate(Offset(5)));
+    assert_eq!(
+        answered(10, gap_until(12)),
+        FollowerAction::TruncateFully(Offset::ZERO)
+    );
+    assert_eq!(
+        answered(9, gap_until(12)),
+        FollowerAction::QuarantineAndTruncate(Offset(5))
+    );
     assert_eq!(
         answered(10, gap_until(8)),
         FollowerAction::KeepCommitted(Offset(5)),
         "8 has a later epoch"
     );
     let other_records = (LeaderEpoch(0), Offset(12));
-    assert_eq!(answered(10, other_records), FollowerAction::KeepCommitted(Offset(5)));
+    assert_eq!(
+        answered(10, other_records),
+        FollowerAction::KeepCommitted(Offset(5))
+    );
 }
 
 /// A copy that begins at offset 100. Compaction had removed everything before its first batch, which is at 150 and has epoch 2.
@@ -322,8 +412,17 @@ impl EpochHistory for CompactedCopy {
 
 #[test]
 fn a_leader_does_not_vouch_for_an_epoch_that_is_older_than_all_its_own() {
-    let standing =
-        |epoch| compare_logs(&CompactedCopy, LeaderEpoch(2), Offset(120), LeaderEpoch(epoch));
-    assert_eq!(standing(1), LogComparison::Diverges(LeaderEpoch(1), Offset(100)));
+    let standing = |epoch| {
+        compare_logs(
+            &CompactedCopy,
+            LeaderEpoch(2),
+            Offset(120),
+            LeaderEpoch(epoch),
+        )
+    };
+    assert_eq!(
+        standing(1),
+        LogComparison::Diverges(LeaderEpoch(1), Offset(100))
+    );
     assert_eq!(standing(2), LogComparison::Matches);
 }

@@ -18,7 +18,9 @@ impl Partition {
         origin: AppendOrigin,
         min_isr_size: usize,
     ) -> Result<AppendedBatches, PartitionAppendError> {
-        self.append_with(min_isr_size, |log, epoch| log.append_as_leader(batches, epoch, origin))
+        self.append_with(min_isr_size, |log, epoch| {
+            log.append_as_leader(batches, epoch, origin)
+        })
     }
 
     /// Appends a client's batches as the leader, if at least `min_isr_size` replicas are in sync. Unlike [`Partition::append`], it removes stamps (headers that the broker vouches for) that are not true of that client.
@@ -110,8 +112,11 @@ impl Partition {
             return Err(PartitionAppendError::NotLeader);
         }
 
-        let LeaderInfo { epoch, is_replicated, .. } =
-            Partition::ensure_leader_with_isr(*leader_info, min_isr_size)?;
+        let LeaderInfo {
+            epoch,
+            is_replicated,
+            ..
+        } = Partition::ensure_leader_with_isr(*leader_info, min_isr_size)?;
         // Keeps the log from being closed as idle.
         log.touch();
         let info = write(log, epoch)?;
@@ -130,7 +135,11 @@ impl Partition {
         if is_replicated {
             self.notify_followers();
         }
-        Ok(AppendedBatches { end_offset: info.last_offset.next(), info, epoch })
+        Ok(AppendedBatches {
+            end_offset: info.last_offset.next(),
+            info,
+            epoch,
+        })
     }
 
     /// Whether records that were appended in `epoch` and end at `end_offset` are committed, or why they will never be acknowledged here. `None` if that is not decided yet.

@@ -57,7 +57,10 @@ pub(crate) struct WorkQueue<T = Arc<Partition>> {
 
 impl<T> Default for WorkQueue<T> {
     fn default() -> WorkQueue<T> {
-        WorkQueue { items: Mutex::new(Some(Vec::new())), wakeup: Notify::new() }
+        WorkQueue {
+            items: Mutex::new(Some(Vec::new())),
+            wakeup: Notify::new(),
+        }
     }
 }
 
@@ -70,7 +73,11 @@ impl<T> WorkQueue<T> {
     }
 
     pub fn take_all(&self) -> Vec<T> {
-        self.items.lock().as_mut().map(std::mem::take).unwrap_or_default()
+        self.items
+            .lock()
+            .as_mut()
+            .map(std::mem::take)
+            .unwrap_or_default()
     }
 
     pub fn wake(&self) {
@@ -201,7 +208,11 @@ impl ReplicationContext {
     }
 
     pub(crate) fn address_of(&self, node: NodeId) -> Option<String> {
-        self.nodes.load().peers.get(&node).map(|peer| peer.address.clone())
+        self.nodes
+            .load()
+            .peers
+            .get(&node)
+            .map(|peer| peer.address.clone())
     }
 
     /// Records that this node's data directory is, or may be, an old copy. Call it before any partition is created.

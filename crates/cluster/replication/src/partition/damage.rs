@@ -54,24 +54,32 @@ impl Partition {
     /// A hash of the offset ranges that are quarantined now. It is never 0.
     #[must_use]
     pub fn damage_digest(&self) -> u32 {
-        let ranges = self.log_if_open().map(|log| log.damaged_ranges()).unwrap_or_default();
-        let bounds = ranges.iter().flat_map(|range| [range.start_offset.0, range.end_offset.0]);
+        let ranges = self
+            .log_if_open()
+            .map(|log| log.damaged_ranges())
+            .unwrap_or_default();
+        let bounds = ranges
+            .iter()
+            .flat_map(|range| [range.start_offset.0, range.end_offset.0]);
         client::murmur2(&Vec::from_iter(bounds.flat_map(i64::to_le_bytes))) | 1
     }
 
     /// Sets the damage that no other replica can repair, so that readers stop waiting. They wait again when more is found.
     pub fn set_unrepairable_damage(&self, digest: Option<u32>) {
-        self.unrepairable_damage_digest.store(digest.unwrap_or(0), Ordering::Relaxed);
+        self.unrepairable_damage_digest
+            .store(digest.unwrap_or(0), Ordering::Relaxed);
     }
 
     /// Reports that this follower cannot store records, so that its leader need not wait for it.
     pub(super) fn report_unwritable(&self) {
         let topic = self.id.topic_id;
         let partition = self.id.index;
-        self.context.events.record_unwritable_follower(PartitionAtEpoch {
-            topic,
-            partition,
-            leader_epoch: self.leader_epoch().0,
-        });
+        self.context
+            .events
+            .record_unwritable_follower(PartitionAtEpoch {
+                topic,
+                partition,
+                leader_epoch: self.leader_epoch().0,
+            });
     }
 }

@@ -44,7 +44,10 @@ impl Partition {
             if current_epoch == epoch {
                 log.append_as_leader(batch, epoch, AppendOrigin::Delay)
             } else {
-                Err(AppendError::StaleLeaderEpoch { epoch, latest: current_epoch })
+                Err(AppendError::StaleLeaderEpoch {
+                    epoch,
+                    latest: current_epoch,
+                })
             }
         })
     }

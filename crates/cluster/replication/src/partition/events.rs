@@ -78,17 +78,23 @@ impl ReplicaEvents {
     }
 
     pub(super) fn record_unwritable_follower(&self, partition: PartitionAtEpoch) {
-        self.unwritable.lock().insert((partition.topic, partition.partition), partition);
+        self.unwritable
+            .lock()
+            .insert((partition.topic, partition.partition), partition);
         self.became_unwritable.notify_one();
     }
 
     pub(super) async fn wait_for_unwritable_followers(&self) -> Vec<PartitionAtEpoch> {
         self.became_unwritable.notified().await;
-        std::mem::take(&mut *self.unwritable.lock()).into_values().collect()
+        std::mem::take(&mut *self.unwritable.lock())
+            .into_values()
+            .collect()
     }
 
     pub(super) fn record_damaged_replica(&self, partition: &Arc<Partition>) {
-        self.damaged.lock().insert(partition.id().clone(), Arc::downgrade(partition));
+        self.damaged
+            .lock()
+            .insert(partition.id().clone(), Arc::downgrade(partition));
         self.became_damaged.notify_one();
     }
 

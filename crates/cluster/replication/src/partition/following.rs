@@ -41,7 +41,10 @@ pub(crate) enum NextFetch {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FetchOutcome {
     /// The batches were appended, and end here. [`Partition::start_sync`] has to follow.
-    Appended { end: Offset, last_epoch: LeaderEpoch },
+    Appended {
+        end: Offset,
+        last_epoch: LeaderEpoch,
+    },
     /// The position has changed and has to be reported.
     PositionChanged,
     /// The position is the same.
@@ -215,7 +218,9 @@ impl Partition {
             // The epochs of damaged records may be unknown, so they are no evidence against the
             // leader. This replica waits for its repair.
             FollowerAction::KeepCommitted(leader_end)
-                if log.as_deref().is_some_and(|log| is_damaged_from(log, leader_end)) =>
+                if log
+                    .as_deref()
+                    .is_some_and(|log| is_damaged_from(log, leader_end)) =>
             {
                 self.report_unwritable();
                 return Ok(FetchOutcome::RetryLater);
@@ -366,7 +371,8 @@ impl Partition {
         let mut state = self.state.lock();
         let previous_high_watermark = state.replica.high_watermark();
         let high_watermark = state.replica.on_truncated(log.log_start(), log.log_end());
-        self.high_watermark.store(high_watermark.0, Ordering::Release);
+        self.high_watermark
+            .store(high_watermark.0, Ordering::Release);
 
         let wakeups = self.high_watermark_waiters.reset(high_watermark);
         drop(state);
@@ -387,10 +393,14 @@ impl Partition {
     ) -> FollowerAction {
         let committed_records = self.committed_records_policy();
         let mut state = self.state.lock();
-        let fetch_position =
-            FetchPosition { log_end: position.offset, last_epoch: position.last_epoch };
+        let fetch_position = FetchPosition {
+            log_end: position.offset,
+            last_epoch: position.last_epoch,
+        };
         let (action, new_high_watermark) =
-            state.replica.on_fetch_response(log, fetch_position, leader, committed_records);
+            state
+                .replica
+                .on_fetch_response(log, fetch_position, leader, committed_records);
         if let FollowerAction::Truncate(to) = action {
             assert!(
                 to >= state.replica.high_watermark(),
@@ -442,7 +452,10 @@ impl Partition {
                     self.record_stored(|| log.log_end());
                     self.wake_fetcher();
                 }
-                Ok(FetchOutcome::Appended { end: info.log_end, last_epoch: log.last_epoch() })
+                Ok(FetchOutcome::Appended {
+                    end: info.log_end,
+                    last_epoch: log.last_epoch(),
+                })
             }
             Err(AppendError::Storage(error)) => Err(error),
             Err(error) => {
@@ -487,7 +500,11 @@ fn is_damaged_from(log: &Log, offset: Offset) -> bool {
 }
 
 pub(super) fn bounds_of(log: &Log) -> LogBounds {
-    LogBounds { log_start: log.log_start(), log_end: log.log_end(), last_epoch: log.last_epoch() }
+    LogBounds {
+        log_start: log.log_start(),
+        log_end: log.log_end(),
+        last_epoch: log.last_epoch(),
+    }
 }
 
 /// Enough for a response without records. A response with a diverging epoch opens the log.

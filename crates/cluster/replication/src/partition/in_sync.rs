@@ -15,7 +15,9 @@ use crate::machine::Role;
 impl Partition {
     /// On a leader with followers, queues an ISR change if one is needed, and has the replicator check the partition for lagging followers. The caller holds the lock on `state`.
     pub(super) fn schedule_isr_checks(self: &Arc<Partition>, state: &mut PartitionState) {
-        let Role::Leader(leader) = state.replica.role() else { return };
+        let Role::Leader(leader) = state.replica.role() else {
+            return;
+        };
         if !leader.is_replicated() {
             return;
         }
@@ -28,10 +30,16 @@ impl Partition {
 
     /// Whether records wait for the high watermark, although enough replicas are in sync.
     pub(crate) fn has_uncommitted_records(&self) -> bool {
-        let min_isr_size = self.min_in_sync.load(Ordering::Relaxed).min(self.replica_count());
+        let min_isr_size = self
+            .min_in_sync
+            .load(Ordering::Relaxed)
+            .min(self.replica_count());
         let can_commit =
             Partition::ensure_leader_with_isr(*self.leader_info.read(), min_isr_size).is_ok();
-        can_commit && self.log_ends().is_some_and(|ends| ends.log_end > self.high_watermark())
+        can_commit
+            && self
+                .log_ends()
+                .is_some_and(|ends| ends.log_end > self.high_watermark())
     }
 
     /// On a leader, marks the followers that have been behind for longer than `max_lag`, and queues an ISR change if one is needed. Returns whether the partition has to be checked again.
@@ -59,7 +67,9 @@ impl Partition {
         let wakeups = self.publish_high_watermark(&mut state, new_high_watermark);
         self.queue_isr_change_if_needed(&mut state);
 
-        let Role::Leader(leader) = state.replica.role() else { return false };
+        let Role::Leader(leader) = state.replica.role() else {
+            return false;
+        };
         state.is_lag_watched = !leader.are_followers_caught_up(log_end)
             || (leader.is_replicated() && state.replica.high_watermark() < log_end);
         let needs_another_check = state.is_lag_watched;
@@ -104,7 +114,10 @@ impl Partition {
         error: Option<&ControllerError>,
     ) -> bool {
         let mut state = self.state.lock();
-        let current_epochs = (state.replica.leader_epoch().0, state.replica.partition_epoch());
+        let current_epochs = (
+            state.replica.leader_epoch().0,
+            state.replica.partition_epoch(),
+        );
         // Newer metadata has already replaced the proposal.
         if (change.leader_epoch, change.partition_epoch) != current_epochs {
             return true;

@@ -106,12 +106,16 @@ impl PartitionState {
 
     /// The follower that fetches in `session`.
     fn follower(&self, session: &Arc<FetchSession>) -> Option<&AttachedFollower> {
-        self.followers.iter().find(|follower| Arc::ptr_eq(&follower.session, session))
+        self.followers
+            .iter()
+            .find(|follower| Arc::ptr_eq(&follower.session, session))
     }
 
     /// The followers that cannot join the ISR because their logs begin too late.
     fn followers_blocked_by_log_start(&self) -> Vec<NodeId> {
-        let Role::Leader(leader) = self.replica.role() else { return Vec::new() };
+        let Role::Leader(leader) = self.replica.role() else {
+            return Vec::new();
+        };
         leader.followers_blocked_by_log_start().collect()
     }
 }
@@ -134,8 +138,10 @@ impl Partition {
         }
 
         let node = session.node();
-        let existing_index =
-            state.followers.iter().position(|follower| follower.session.node() == node);
+        let existing_index = state
+            .followers
+            .iter()
+            .position(|follower| follower.session.node() == node);
         let follower = AttachedFollower {
             session: session.clone(),
             position,
@@ -144,7 +150,10 @@ impl Partition {
             is_progress_recorded: false,
             is_caught_up: false,
             is_offset_update_queued: false,
-            sent_offsets: LeaderOffsets { high_watermark: NOT_SENT, log_start: NOT_SENT },
+            sent_offsets: LeaderOffsets {
+                high_watermark: NOT_SENT,
+                log_start: NOT_SENT,
+            },
             partition: Arc::downgrade(self),
         };
 
@@ -196,7 +205,9 @@ impl Partition {
             .iter()
             .map(|follower| (follower.session.node(), follower.position.log_start));
         let starts = starts.map(|(node, start)| (node, start, blocked_followers.contains(&node)));
-        starts.filter(|&(_, start, is_blocked)| start > leader_start || is_blocked).collect()
+        starts
+            .filter(|&(_, start, is_blocked)| start > leader_start || is_blocked)
+            .collect()
     }
 
     /// Sets whether a follower's log begins so late that it lacks records that the topic retains. It stays out of the ISR for that long.
@@ -236,10 +247,18 @@ impl Partition {
             return None;
         }
 
-        let last_sent = self.state.lock().follower(session)?.sent_offsets.high_watermark;
+        let last_sent = self
+            .state
+            .lock()
+            .follower(session)?
+            .sent_offsets
+            .high_watermark;
         // A negative offset means that none was sent yet.
-        let high_watermark =
-            if last_sent < Offset::ZERO { self.high_watermark() } else { last_sent };
+        let high_watermark = if last_sent < Offset::ZERO {
+            self.high_watermark()
+        } else {
+            last_sent
+        };
         (position.offset < high_watermark).then_some(high_watermark)
     }
 
@@ -258,8 +277,10 @@ impl Partition {
         state
             .followers
             .retain(|follower| follower.position.leader_epoch >= epoch || !has_new_epoch);
-        for follower in
-            state.followers.iter_mut().filter(|follower| follower.position.leader_epoch == epoch)
+        for follower in state
+            .followers
+            .iter_mut()
+            .filter(|follower| follower.position.leader_epoch == epoch)
         {
             // A follower that has not caught up reports its next position anyway.
             if has_new_epoch || follower.is_caught_up {
@@ -272,7 +293,11 @@ impl Partition {
     /// After an append, queues the partition for the followers that had caught up, and has the replicator check it for lagging followers.
     pub(super) fn notify_followers(self: &Arc<Partition>) {
         let mut state = self.state.lock();
-        for follower in state.followers.iter_mut().filter(|follower| follower.is_caught_up) {
+        for follower in state
+            .followers
+            .iter_mut()
+            .filter(|follower| follower.is_caught_up)
+        {
             follower.is_caught_up = false;
             follower.session.mark_ready(self);
         }
@@ -289,13 +314,17 @@ impl Partition {
         response_limit: ReadLimit,
         wait: DiskWait,
     ) -> ReadOutcome {
-        let Some(position) = self.follower_position(session) else { return ReadOutcome::Nothing };
-        self.try_read_for_follower(session, position, response_limit, wait).unwrap_or_else(
-            |error| {
+        let Some(position) = self.follower_position(session) else {
+            return ReadOutcome::Nothing;
+        };
+        self.try_read_for_follower(session, position, response_limit, wait)
+            .unwrap_or_else(|error| {
                 self.detach_follower(session, position.serial);
-                ReadOutcome::Response(FollowerResponse { position, outcome: Err(error) })
-            },
-        )
+                ReadOutcome::Response(FollowerResponse {
+                    position,
+                    outcome: Err(error),
+                })
+            })
     }
 
     /// Compares the follower's position with the log, records what it has stored, and reads its next batches.
@@ -308,7 +337,11 @@ impl Partition {
     ) -> Result<ReadOutcome, FollowerFetchError> {
         let throttled_high_watermark = self.high_watermark_if_throttled(session, &position);
         if throttled_high_watermark.is_some()
-            && !self.context.leader_throttle.delay(self.context.env.clock.monotonic()).is_zero()
+            && !self
+                .context
+                .leader_throttle
+                .delay(self.context.env.clock.monotonic())
+                .is_zero()
         {
             return Ok(ReadOutcome::Throttled);
         }
@@ -336,20 +369,26 @@ impl Partition {
             None => LogComparison::Matches,
             Some(log) => {
                 if log.latest_epoch() != Some(epoch) {
-                    log.begin_epoch(epoch).map_err(|_| FollowerFetchError::Storage)?;
+                    log.begin_epoch(epoch)
+                        .map_err(|_| FollowerFetchError::Storage)?;
                 }
                 compare_logs(&**log, epoch, position.offset, position.last_epoch)
             }
         };
 
-        let log_start = log.as_ref().map_or_else(|| self.local_start(), |log| log.log_start());
+        let log_start = log
+            .as_ref()
+            .map_or_else(|| self.local_start(), |log| log.log_start());
         let respond_without_batches = |high_watermark, diverging| {
             let mut slice = LogSlice::empty(position.offset);
             // A follower at or before the log start begins anew there, and needs the state of earlier producers.
             if position.offset <= log_start
                 && let Some(log) = &log
             {
-                slice.regions.extend(log.encode_producers_below(log_start).map(Region::from_bytes));
+                slice.regions.extend(
+                    log.encode_producers_below(log_start)
+                        .map(Region::from_bytes),
+                );
             }
             if slice.len() > response_limit.bytes_max && !response_limit.at_least_one {
                 return Ok(ReadOutcome::ResponseFull);
@@ -362,7 +401,10 @@ impl Partition {
                 diverging,
                 streams_more: false,
             };
-            Ok(ReadOutcome::Response(FollowerResponse { position, outcome: Ok(records) }))
+            Ok(ReadOutcome::Response(FollowerResponse {
+                position,
+                outcome: Ok(records),
+            }))
         };
 
         // The follower has records below this leader's log start, and that start was not set explicitly.
@@ -425,8 +467,12 @@ impl Partition {
 
         match log {
             Some(log) if position.offset < leader_ends.log_end => {
-                let read =
-                    FollowerRead { position, leader_ends, log_start, throttled_high_watermark };
+                let read = FollowerRead {
+                    position,
+                    leader_ends,
+                    log_start,
+                    throttled_high_watermark,
+                };
                 self.read_batches(session, &log, read, response_limit, wait)
             }
             Some(_) | None => Ok(ReadOutcome::Nothing),
@@ -450,12 +496,22 @@ impl Partition {
         response_limit: ReadLimit,
         wait: DiskWait,
     ) -> Result<ReadOutcome, FollowerFetchError> {
-        let FollowerRead { position, leader_ends, log_start, throttled_high_watermark } = read;
-        let LeaderEnds { log_end, high_watermark } = leader_ends;
+        let FollowerRead {
+            position,
+            leader_ends,
+            log_start,
+            throttled_high_watermark,
+        } = read;
+        let LeaderEnds {
+            log_end,
+            high_watermark,
+        } = leader_ends;
         let throttle = &self.context.leader_throttle;
         log.touch();
 
-        let limit = usize::try_from(position.bytes_max).unwrap_or(0).min(response_limit.bytes_max);
+        let limit = usize::try_from(position.bytes_max)
+            .unwrap_or(0)
+            .min(response_limit.bytes_max);
         let bytes_max = match throttled_high_watermark {
             Some(_) => limit.min(usize::try_from(throttle.chunk_bytes()).unwrap_or(limit)),
             None => limit,
@@ -492,7 +548,10 @@ impl Partition {
                     diverging: None,
                     streams_more,
                 };
-                Ok(ReadOutcome::Response(FollowerResponse { position, outcome: Ok(records) }))
+                Ok(ReadOutcome::Response(FollowerResponse {
+                    position,
+                    outcome: Ok(records),
+                }))
             }
             // The read would have to wait for the disk.
             Ok(None) => Ok(ReadOutcome::WouldBlock),
@@ -532,10 +591,15 @@ impl Partition {
             (None, None) => true,
             (Some(_), None) | (None, Some(_)) => false,
         };
-        let index =
-            state.followers.iter().position(|follower| Arc::ptr_eq(&follower.session, session))?;
+        let index = state
+            .followers
+            .iter()
+            .position(|follower| Arc::ptr_eq(&follower.session, session))?;
         if !is_current
-            || state.followers.get(index).is_none_or(|follower| follower.position != *position)
+            || state
+                .followers
+                .get(index)
+                .is_none_or(|follower| follower.position != *position)
         {
             return None;
         }
@@ -543,19 +607,30 @@ impl Partition {
         // The log stays closed only for a follower that has all of it.
         let log_end = log.map_or(position.offset, |log| log.log_end());
         let mut wakeups = PendingWakeups::default();
-        if state.followers.get(index).is_some_and(|follower| !follower.is_progress_recorded) {
+        if state
+            .followers
+            .get(index)
+            .is_some_and(|follower| !follower.is_progress_recorded)
+        {
             let new_high_watermark = match log {
                 Some(_) => None,
-                None => state.replica.on_log_opened(LogEnds { log_end, stored_end: log_end }),
+                None => state.replica.on_log_opened(LogEnds {
+                    log_end,
+                    stored_end: log_end,
+                }),
             };
-            let new_high_watermark =
-                self.record_follower_progress(state, index, log_end).or(new_high_watermark);
+            let new_high_watermark = self
+                .record_follower_progress(state, index, log_end)
+                .or(new_high_watermark);
             wakeups = self.publish_high_watermark(state, new_high_watermark);
             self.schedule_isr_checks(state);
         }
 
         let high_watermark = state.replica.high_watermark();
-        let offsets = LeaderOffsets { high_watermark, log_start: self.local_start() };
+        let offsets = LeaderOffsets {
+            high_watermark,
+            log_start: self.local_start(),
+        };
         if let Some(follower) = state.followers.get_mut(index) {
             follower.is_progress_recorded = true;
             follower.is_caught_up = position.offset >= log_end;
@@ -568,7 +643,10 @@ impl Partition {
 
         drop(guard);
         wakeups.wake();
-        Some(LeaderEnds { log_end, high_watermark })
+        Some(LeaderEnds {
+            log_end,
+            high_watermark,
+        })
     }
 
     /// Tells the state machine what the follower at `index` of `state.followers` has stored. If a later log start keeps a follower out of the ISR, wakes the task that examines those. Returns the high watermark if it moved.
@@ -578,7 +656,12 @@ impl Partition {
         index: usize,
         log_end: Offset,
     ) -> Option<Offset> {
-        let AttachedFollower { session, position, stored_end, .. } = state.followers.get(index)?;
+        let AttachedFollower {
+            session,
+            position,
+            stored_end,
+            ..
+        } = state.followers.get(index)?;
         let fetch = FollowerFetch {
             node: session.node(),
             broker_epoch: session.broker_epoch(),
@@ -619,11 +702,16 @@ impl Partition {
         let log_start = self.local_start();
         let mut state = self.state.lock();
         let high_watermark = state.replica.high_watermark();
-        let follower =
-            state.followers.iter_mut().find(|follower| Arc::ptr_eq(&follower.session, session))?;
+        let follower = state
+            .followers
+            .iter_mut()
+            .find(|follower| Arc::ptr_eq(&follower.session, session))?;
         follower.is_offset_update_queued = false;
 
-        let offsets = LeaderOffsets { high_watermark, log_start };
+        let offsets = LeaderOffsets {
+            high_watermark,
+            log_start,
+        };
         if !follower.is_caught_up || follower.sent_offsets == offsets {
             return None;
         }
@@ -636,11 +724,17 @@ impl Partition {
             diverging: None,
             streams_more: false,
         };
-        Some(FollowerResponse { position: follower.position, outcome: Ok(records) })
+        Some(FollowerResponse {
+            position: follower.position,
+            outcome: Ok(records),
+        })
     }
 
     fn follower_position(&self, session: &Arc<FetchSession>) -> Option<ReplicaPosition> {
-        self.state.lock().follower(session).map(|follower| follower.position)
+        self.state
+            .lock()
+            .follower(session)
+            .map(|follower| follower.position)
     }
 }
 

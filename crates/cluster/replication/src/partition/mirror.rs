@@ -16,7 +16,9 @@ impl Partition {
     /// Whether this node leads the partition, and only a mirror may write to it.
     #[must_use]
     pub fn is_mirror(&self) -> bool {
-        self.leader_info.read().is_some_and(|info| info.allowed_writer == Writer::Mirror)
+        self.leader_info
+            .read()
+            .is_some_and(|info| info.allowed_writer == Writer::Mirror)
     }
 
     /// Appends whole batches from the mirror's source cluster unchanged, with their offsets and epochs, if the leader epoch is still `epoch`. That has to be above the batches' epochs.
@@ -39,8 +41,10 @@ impl Partition {
         epoch: LeaderEpoch,
     ) -> Result<Offset, PartitionAppendError> {
         let log = self.log().map_err(AppendError::Storage)?;
-        for producer in
-            log.active_producers().iter().filter(|producer| producer.txn_start.is_some())
+        for producer in log
+            .active_producers()
+            .iter()
+            .filter(|producer| producer.txn_start.is_some())
         {
             let marker = TransactionMarker {
                 producer_id: producer.producer_id,
@@ -59,7 +63,8 @@ impl Partition {
         self: &Arc<Partition>,
         before_offset: Offset,
     ) -> Result<(), LogError> {
-        self.log()?.advance_log_start(before_offset.min(self.high_watermark()))?;
+        self.log()?
+            .advance_log_start(before_offset.min(self.high_watermark()))?;
         self.announce_log_start();
         Ok(())
     }
@@ -74,11 +79,18 @@ impl Partition {
             if current_epoch == epoch {
                 write(log)
             } else {
-                Err(AppendError::StaleLeaderEpoch { epoch, latest: current_epoch })
+                Err(AppendError::StaleLeaderEpoch {
+                    epoch,
+                    latest: current_epoch,
+                })
             }
         });
         result.map_err(|error| {
-            if self.leader_epoch() == epoch { error } else { PartitionAppendError::NotLeader }
+            if self.leader_epoch() == epoch {
+                error
+            } else {
+                PartitionAppendError::NotLeader
+            }
         })
     }
 
@@ -98,14 +110,18 @@ impl Partition {
     pub(super) fn needs_mirror_alignment(&self, image: &PartitionImage) -> bool {
         let becomes_leader =
             image.leader == Some(self.storage.node) && image.leader_epoch > self.leader_epoch();
-        let Some(mirror) = &image.mirror else { return false };
+        let Some(mirror) = &image.mirror else {
+            return false;
+        };
         if !becomes_leader {
             return false;
         }
 
         matches!(mirror.phase, MirrorPhase::Cutting(_))
             || (mirror.start > 0
-                && self.log_ends().is_none_or(|ends| ends.log_end.0 < mirror.start))
+                && self
+                    .log_ends()
+                    .is_none_or(|ends| ends.log_end.0 < mirror.start))
     }
 
     /// Aligns the log of a new leader with its mirror's source cluster: truncates it where the metadata says, or restarts it at the offset at which mirroring starts. If that fails, returns `image` without a leader, to be applied instead; otherwise `None`. The caller holds `truncation_lock` until the role has changed.

@@ -118,10 +118,17 @@ impl Partition {
 
     /// Opens and recovers the log, and makes it this partition's current one. The caller holds `open_state`.
     fn open_and_recover(self: &Arc<Partition>) -> Result<Arc<Log>, LogError> {
-        let PartitionId { topic_id, topic, index } = &self.id;
+        let PartitionId {
+            topic_id,
+            topic,
+            index,
+        } = &self.id;
         let log = loop {
             let config = self.config.load_full();
-            let log = self.storage.dir.open_log(topic, *index, topic_id.0, config)?;
+            let log = self
+                .storage
+                .dir
+                .open_log(topic, *index, topic_id.0, config)?;
             match self.prepare_opened_log(&log) {
                 // If the log directory failed, it takes no records. Durable records can still be read.
                 Ok(()) | Err(LogError::Fenced { .. }) => break log,
@@ -218,7 +225,10 @@ impl Partition {
         let last_epoch = self.closed_last_epoch.load(Ordering::Acquire);
         let closed_log = match last_epoch {
             NO_LOG => None,
-            _ => self.storage.dir.closed_log_state(self.id.topic_id.0, self.id.index),
+            _ => self
+                .storage
+                .dir
+                .closed_log_state(self.id.topic_id.0, self.id.index),
         };
 
         let Some(closed_log) = closed_log else {
@@ -248,12 +258,20 @@ impl Partition {
             _ if closed_log.log_start == closed_log.log_end => LeaderEpoch::NONE,
             epoch => LeaderEpoch(epoch),
         };
-        Some(LogBounds { log_start: closed_log.log_start, log_end: closed_log.log_end, last_epoch })
+        Some(LogBounds {
+            log_start: closed_log.log_start,
+            log_end: closed_log.log_end,
+            last_epoch,
+        })
     }
 
     /// Whether the partition has never had a log in this directory.
     fn was_never_written(&self) -> bool {
-        let PartitionId { topic_id, topic, index } = &self.id;
+        let PartitionId {
+            topic_id,
+            topic,
+            index,
+        } = &self.id;
         self.storage.dir.is_unused(topic, topic_id.0, *index)
     }
 

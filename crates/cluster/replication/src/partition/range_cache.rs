@@ -44,7 +44,10 @@ impl RangeCache {
     /// The start of the first counted range after `offset`.
     #[must_use]
     pub fn next_start(&self, offset: Offset) -> Option<Offset> {
-        self.counted.range(offset.next()..).next().map(|(start, _)| *start)
+        self.counted
+            .range(offset.next()..)
+            .next()
+            .map(|(start, _)| *start)
     }
 
     /// Remembers a counted range.
@@ -58,7 +61,10 @@ impl RangeCache {
     /// The end of the run of hidden records that contains `offset`.
     #[must_use]
     pub fn hidden_run_end(&self, offset: Offset) -> Option<Offset> {
-        self.hidden_runs.iter().find(|run| run.contains(&offset)).map(|run| run.end)
+        self.hidden_runs
+            .iter()
+            .find(|run| run.contains(&offset))
+            .map(|run| run.end)
     }
 
     /// Remembers that the offsets in `run` have only records that consumers must not see, such as delayed ones. Merges it with the runs that it touches, and forgets the oldest run if there are too many.
@@ -84,7 +90,10 @@ impl RangeCache {
             let (start, range) = match ranges.next() {
                 Some((next_start, next)) if next_start == range.end => (
                     start,
-                    CountedRange { end: next.end, messages: range.messages + next.messages },
+                    CountedRange {
+                        end: next.end,
+                        messages: range.messages + next.messages,
+                    },
                 ),
                 Some(next) => next,
                 None => (start, range),
@@ -108,9 +117,12 @@ impl Partition {
         let mut cache = self.range_cache.lock();
         // In a new leader epoch, the same offsets may have other records.
         cache.take_if(|cached| cached.epoch != epoch);
-        Some(work(
-            cache.get_or_insert_with(|| Box::new(RangeCache { epoch, ..RangeCache::default() })),
-        ))
+        Some(work(cache.get_or_insert_with(|| {
+            Box::new(RangeCache {
+                epoch,
+                ..RangeCache::default()
+            })
+        })))
     }
 }
 
@@ -133,7 +145,13 @@ mod tests {
     fn a_long_log_keeps_its_count_in_few_spans() {
         let mut spans = RangeCache::default();
         for start in (0..30_000).step_by(3) {
-            spans.insert(Offset(start), CountedRange { end: Offset(start + 3), messages: 2 });
+            spans.insert(
+                Offset(start),
+                CountedRange {
+                    end: Offset(start + 3),
+                    messages: 2,
+                },
+            );
         }
 
         let chain = std::iter::successors(spans.counted_range_at(Offset::ZERO), |span| {

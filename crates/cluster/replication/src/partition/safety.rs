@@ -41,13 +41,16 @@ impl Partition {
             _ => Offset::ZERO,
         };
 
-        self.tombstones_kept_from.store(kept_from.0, Ordering::SeqCst);
+        self.tombstones_kept_from
+            .store(kept_from.0, Ordering::SeqCst);
         if let Some(log) = self.log_if_open() {
             self.update_tombstone_retention(&log);
         }
 
-        self.last_log_comparison_epoch
-            .store(image.election_state.log_comparison_epoch().0, Ordering::Release);
+        self.last_log_comparison_epoch.store(
+            image.election_state.log_comparison_epoch().0,
+            Ordering::Release,
+        );
         if image.isr.contains(&self.storage.node) {
             self.may_be_stale.store(false, Ordering::Release);
         }
@@ -65,12 +68,17 @@ impl Partition {
         let may_discard = self.allows_unclean_election.load(Ordering::Acquire)
             || self.may_be_stale.load(Ordering::Acquire)
             || self.config.load().durability == Durability::Relaxed;
-        if may_discard { CommittedRecords::MayDiscard } else { CommittedRecords::Keep }
+        if may_discard {
+            CommittedRecords::MayDiscard
+        } else {
+            CommittedRecords::Keep
+        }
     }
 
     /// Whether compaction may have looked at records from `offset` on.
     pub(super) fn may_be_compacted(&self, log: &Log, offset: Offset) -> bool {
-        log.cleaned_end().map_or(self.config.load().cleanup.compact, |end| end > offset)
+        log.cleaned_end()
+            .map_or(self.config.load().cleanup.compact, |end| end > offset)
     }
 
     /// If this replica leads and others exist, asks the controller for another leader. Called when the log cannot be opened for
@@ -132,7 +140,8 @@ impl Partition {
                 let bounds = bounds_of(&log);
                 let previous_epoch = |&(epoch, end): &(LeaderEpoch, Offset)| {
                     let has_older = end > bounds.log_start && epoch.0 > 0;
-                    log.end_offset_for_epoch(LeaderEpoch(epoch.0 - 1)).filter(|_| has_older)
+                    log.end_offset_for_epoch(LeaderEpoch(epoch.0 - 1))
+                        .filter(|_| has_older)
                 };
                 let epochs = std::iter::successors(
                     Some((bounds.last_epoch, bounds.log_end)),
@@ -141,8 +150,9 @@ impl Partition {
                 (bounds, epochs.take(REPORTED_EPOCHS_MAX).collect())
             }
         };
-        let high_watermark =
-            self.high_watermark_to_checkpoint().clamp(bounds.log_start, bounds.log_end);
+        let high_watermark = self
+            .high_watermark_to_checkpoint()
+            .clamp(bounds.log_start, bounds.log_end);
         Ok(LogSummary {
             last_epoch: bounds.last_epoch,
             log_end: bounds.log_end,

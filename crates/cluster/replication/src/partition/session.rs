@@ -114,7 +114,10 @@ impl FetchSession {
     fn release_throttled(&self, context: &ReplicationContext) {
         let mut queues = self.queues.lock();
         if !queues.throttled.is_empty()
-            && context.leader_throttle.delay(context.env.clock.monotonic()).is_zero()
+            && context
+                .leader_throttle
+                .delay(context.env.clock.monotonic())
+                .is_zero()
             && let Some(partition) = queues.throttled.pop_front()
         {
             queues.ready.push_front(partition);
@@ -177,7 +180,9 @@ impl FetchSession {
     /// Gives up waiting for the partitions that this node does not have yet. The follower gets an error for each.
     fn reject_unknown_partitions(&self) {
         let queues = &mut *self.queues.lock();
-        queues.rejected_positions.append(&mut queues.unknown_positions);
+        queues
+            .rejected_positions
+            .append(&mut queues.unknown_positions);
     }
 
     /// Takes the error responses for the partitions that this node does not have.
@@ -193,7 +198,10 @@ impl FetchSession {
     /// Closes the session, drops its queues, and wakes the tasks that wait to build a response.
     pub fn close(&self) {
         let mut queues = self.queues.lock();
-        let closed = SessionQueues { is_closed: true, ..SessionQueues::default() };
+        let closed = SessionQueues {
+            is_closed: true,
+            ..SessionQueues::default()
+        };
         let old_queues = std::mem::replace(&mut *queues, closed);
         // The old queues are dropped outside the lock, because that may drop partitions.
         drop(queues);
@@ -219,8 +227,11 @@ impl FetchSession {
         loop {
             self.release_throttled(context);
             let mut responses = self.read_ready_partitions(bytes_max).await;
-            let SessionQueues { is_closed, has_urgent_offset_update: is_urgent, .. } =
-                *self.queues.lock();
+            let SessionQueues {
+                is_closed,
+                has_urgent_offset_update: is_urgent,
+                ..
+            } = *self.queues.lock();
             if is_closed {
                 return None;
             }
@@ -250,10 +261,15 @@ impl FetchSession {
 
     /// Reads the ready partitions for the follower, up to `bytes_max`. Those that would block on the disk are read on a blocking thread.
     async fn read_ready_partitions(self: &Arc<Self>, bytes_max: usize) -> Vec<FollowerResponse> {
-        let mut builder = ResponseBuilder { responses: Vec::new(), bytes_left: bytes_max };
+        let mut builder = ResponseBuilder {
+            responses: Vec::new(),
+            bytes_left: bytes_max,
+        };
         let mut needs_disk = Vec::new();
         while builder.bytes_left > 0 {
-            let Some(partition) = self.queues.lock().ready.pop_front() else { break };
+            let Some(partition) = self.queues.lock().ready.pop_front() else {
+                break;
+            };
             match builder.add_partition(self, &partition, DiskWait::Never) {
                 AddOutcome::Done => {}
                 AddOutcome::WouldBlock => needs_disk.push(partition),
@@ -325,11 +341,16 @@ impl ResponseBuilder {
         wait: DiskWait,
     ) -> AddOutcome {
         // The first batch of a response may exceed the limit, or a large one would never be sent.
-        let limit =
-            ReadLimit { bytes_max: self.bytes_left, at_least_one: self.responses.is_empty() };
+        let limit = ReadLimit {
+            bytes_max: self.bytes_left,
+            at_least_one: self.responses.is_empty(),
+        };
         match partition.read_for_follower(session, limit, wait) {
             ReadOutcome::Response(response) => {
-                let len = response.outcome.as_ref().map_or(0, |records| records.slice.len());
+                let len = response
+                    .outcome
+                    .as_ref()
+                    .map_or(0, |records| records.slice.len());
                 self.bytes_left = self.bytes_left.saturating_sub(len);
                 self.responses.push(response);
                 AddOutcome::Done

@@ -53,8 +53,13 @@ impl Partition {
     #[must_use]
     pub fn end_of_epoch(&self, log: &Log, epoch: LeaderEpoch) -> Option<(LeaderEpoch, Offset)> {
         let (floor_epoch, local_end) = log.end_offset_for_epoch(epoch)?;
-        let remote_end = self.remote_log().and_then(|remote| remote.end_of_epoch(epoch));
-        Some((floor_epoch, remote_end.map_or(local_end, |remote_end| remote_end.min(local_end))))
+        let remote_end = self
+            .remote_log()
+            .and_then(|remote| remote.end_of_epoch(epoch));
+        Some((
+            floor_epoch,
+            remote_end.map_or(local_end, |remote_end| remote_end.min(local_end)),
+        ))
     }
 
     /// Stores the partition's range in tiered storage from `image`, before the role changes. If this replica becomes the leader and has to compare its log with that range, opens the log and returns it.
@@ -65,7 +70,10 @@ impl Partition {
         if image.remote.is_some() || self.remote_log.load().is_some() {
             self.remote_log.store(image.remote.clone());
             self.remote_log_start.store(
-                image.remote.as_ref().map_or(NO_REMOTE_LOG, |remote| remote.start),
+                image
+                    .remote
+                    .as_ref()
+                    .map_or(NO_REMOTE_LOG, |remote| remote.start),
                 Ordering::Release,
             );
         }
@@ -76,7 +84,11 @@ impl Partition {
     /// Decides whether this replica becomes the leader with a log that may not continue the remote log (tiered storage). If so, marks a comparison of the two as pending, and returns true.
     fn schedule_remote_check(&self, image: &PartitionImage) -> bool {
         let will_lead = image.leader == Some(self.storage.node);
-        let remote = if will_lead { image.remote.as_deref() } else { None };
+        let remote = if will_lead {
+            image.remote.as_deref()
+        } else {
+            None
+        };
         let Some(remote) = remote else {
             *self.pending_remote_check.lock() = None;
             return false;
@@ -84,7 +96,9 @@ impl Partition {
 
         // An unclean election or a crash since the last upload may have replaced the uploaded records here.
         let may_diverge = remote.last_epoch.is_some_and(|last_epoch| {
-            image.election_state.may_be_truncated_after(LeaderEpoch(last_epoch))
+            image
+                .election_state
+                .may_be_truncated_after(LeaderEpoch(last_epoch))
         });
         // This replica already leads in this epoch.
         if image.leader_epoch <= self.leader_epoch() && self.is_leader() {
@@ -93,15 +107,23 @@ impl Partition {
         let has_unfinished_transactions = !remote.crossing_transactions.is_empty();
         let continues_remote_log = !may_diverge
             && !has_unfinished_transactions
-            && self.log_ends().is_some_and(|ends| ends.log_end.0 >= remote.end);
+            && self
+                .log_ends()
+                .is_some_and(|ends| ends.log_end.0 >= remote.end);
         if continues_remote_log {
             return false;
         }
 
-        let is_mirror = image.mirror.as_ref().is_some_and(|mirror| mirror.is_read_only());
+        let is_mirror = image
+            .mirror
+            .as_ref()
+            .is_some_and(|mirror| mirror.is_read_only());
         // A read-only mirror gets its transaction markers from its source cluster.
         let marker_epoch = (!is_mirror).then_some(image.leader_epoch);
-        *self.pending_remote_check.lock() = Some(RemoteLogCheck { marker_epoch, may_diverge });
+        *self.pending_remote_check.lock() = Some(RemoteLogCheck {
+            marker_epoch,
+            may_diverge,
+        });
         true
     }
 
@@ -141,7 +163,10 @@ impl Partition {
                 leader_epoch: image.leader_epoch.0,
             });
         }
-        PartitionImage { leader: None, ..image.clone() }
+        PartitionImage {
+            leader: None,
+            ..image.clone()
+        }
     }
 
     /// Carries out the pending comparison of a new leader's log with the remote log (tiered storage), if there is one. A leader that lacks uploaded records, after an unclean election or a crash, continues after them. They were acknowledged, and the remote log has the last copy.
@@ -194,7 +219,10 @@ fn write_missing_markers(
     remote: &RemoteLogRange,
     check: RemoteLogCheck,
 ) -> Result<(), LogError> {
-    let RemoteLogCheck { marker_epoch, may_diverge } = check;
+    let RemoteLogCheck {
+        marker_epoch,
+        may_diverge,
+    } = check;
     let remote_end = Offset(remote.end);
     let producers = log.active_producers();
     let ends_with_remote_log = log.log_end() == remote_end;
@@ -211,7 +239,10 @@ fn write_missing_markers(
                     && producer.epoch == producer_epoch
                     && producer.coordinator_epoch.is_none()
                     && log.epoch_for_offset(start).map(|epoch| epoch.0) == remote.last_epoch
-                    && producer.last_timestamp.0.saturating_sub(remote.max_timestamp)
+                    && producer
+                        .last_timestamp
+                        .0
+                        .saturating_sub(remote.max_timestamp)
                         < TRANSACTION_MS_MAX
             };
             producer.producer_id == producer_id
@@ -240,7 +271,11 @@ fn write_missing_markers(
             has_written = true;
         }
     }
-    if ends_with_remote_log || has_written { log.sync().map(drop) } else { Ok(()) }
+    if ends_with_remote_log || has_written {
+        log.sync().map(drop)
+    } else {
+        Ok(())
+    }
 }
 
 #[cfg(test)]
@@ -258,7 +293,9 @@ mod tests {
         let sim = Sim::new(1);
         let epoch = LeaderEpoch(3);
         let dir = LogDir::open(&sim.env(), "/data".as_ref(), 1).unwrap();
-        let log = dir.open_log("t", 0, Default::default(), LogConfig::default()).unwrap();
+        let log = dir
+            .open_log("t", 0, Default::default(), LogConfig::default())
+            .unwrap();
         let copy = |sequence| {
             let mut batch = BatchBuilder::new(Codec::None)
                 .base_offset(log.log_end())
@@ -269,7 +306,11 @@ mod tests {
                 .unwrap();
         };
 
-        let crossing = vec![CrossingTransaction { producer: 7, epoch: 0, is_committed: true }];
+        let crossing = vec![CrossingTransaction {
+            producer: 7,
+            epoch: 0,
+            is_committed: true,
+        }];
         let remote = RemoteLogRange {
             end: 100,
             last_epoch: Some(epoch.0),
@@ -278,9 +319,16 @@ mod tests {
         };
         log.truncate_fully_and_start_at(Offset(100)).unwrap();
         copy(1);
-        let check = RemoteLogCheck { marker_epoch: Some(epoch), may_diverge: true };
+        let check = RemoteLogCheck {
+            marker_epoch: Some(epoch),
+            may_diverge: true,
+        };
         write_missing_markers(&log, &remote, check).unwrap();
-        assert_eq!(log.last_stable_offset(log.log_end()), Offset(102), "the marker is missing");
+        assert_eq!(
+            log.last_stable_offset(log.log_end()),
+            Offset(102),
+            "the marker is missing"
+        );
 
         copy(2);
         write_missing_markers(&log, &remote, check).unwrap();

@@ -39,7 +39,10 @@ impl Partition {
     pub fn count_consumed(&self, bytes: usize) {
         if bytes > 0 {
             self.traffic.bytes_out.fetch_add(bytes as u64, Relaxed);
-            self.storage.traffic.bytes_out.fetch_add(bytes as u64, Relaxed);
+            self.storage
+                .traffic
+                .bytes_out
+                .fetch_add(bytes as u64, Relaxed);
         }
     }
 

@@ -47,6 +47,8 @@ impl Partition {
         self: &Arc<Partition>,
         marker: &TransactionMarker,
     ) -> Result<AppendedBatches, PartitionAppendError> {
-        self.append_with(self.min_in_sync(), |log, epoch| log.append_marker(marker, epoch))
+        self.append_with(self.min_in_sync(), |log, epoch| {
+            log.append_marker(marker, epoch)
+        })
     }
 }

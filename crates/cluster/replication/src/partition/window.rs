@@ -36,13 +36,17 @@ impl Partition {
         slice: &LogSlice,
         log: &Log,
     ) -> bool {
-        let Some(last_epoch) = log.epoch_for_offset(slice.next_offset - 1) else { return false };
+        let Some(last_epoch) = log.epoch_for_offset(slice.next_offset - 1) else {
+            return false;
+        };
         let state = &mut *self.state.lock();
         if !state.is_in_isr(session.node()) {
             return false;
         }
-        let session_follower =
-            state.followers.iter_mut().find(|follower| Arc::ptr_eq(&follower.session, session));
+        let session_follower = state
+            .followers
+            .iter_mut()
+            .find(|follower| Arc::ptr_eq(&follower.session, session));
         let Some(follower) = session_follower.filter(|follower| follower.position == *position)
         else {
             return false;
@@ -68,7 +72,12 @@ impl Partition {
         }
 
         let high_watermark = state.replica.high_watermark();
-        if follower.sent_offsets != (LeaderOffsets { high_watermark, log_start: log.log_start() }) {
+        if follower.sent_offsets
+            != (LeaderOffsets {
+                high_watermark,
+                log_start: log.log_start(),
+            })
+        {
             follower.queue_offset_update(state.offset_update_timing);
         }
         true

@@ -80,6 +80,9 @@ impl Fetcher {
     pub fn is_current(&self, params: &ConnectionParams) -> bool {
         let nodes = self.context.nodes.load();
         nodes.local_broker_epoch == params.local_broker_epoch
-            && nodes.peers.get(&self.leader).is_some_and(|peer| peer.address == params.address)
+            && nodes
+                .peers
+                .get(&self.leader)
+                .is_some_and(|peer| peer.address == params.address)
     }
 }

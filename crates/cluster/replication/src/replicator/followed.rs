@@ -75,7 +75,8 @@ struct FetchedPartition {
 
 impl FetchedPartition {
     fn apply(&self, wait: DiskWait) -> FetchOutcome {
-        self.partition.apply_fetch_response(&self.position, &self.records, wait)
+        self.partition
+            .apply_fetch_response(&self.position, &self.records, wait)
     }
 }
 
@@ -131,7 +132,11 @@ impl FollowedPartitions {
 
     /// Stops fetching a partition. If the leader has a position for it, the next report tells it to forget that.
     fn remove_partition(&mut self, key: PartitionKey) {
-        for keys in [&mut self.unreported, &mut self.syncing, &mut self.awaiting_retry] {
+        for keys in [
+            &mut self.unreported,
+            &mut self.syncing,
+            &mut self.awaiting_retry,
+        ] {
             keys.remove(&key);
         }
         let removed = self.partitions.remove(&key);
@@ -156,7 +161,9 @@ impl FollowedPartitions {
             self.retry_at = None;
             return;
         }
-        let retry_at = self.retry_at.get_or_insert_with(|| Deadline::after(RETRY_AFTER));
+        let retry_at = self
+            .retry_at
+            .get_or_insert_with(|| Deadline::after(RETRY_AFTER));
         if retry_at.has_passed() {
             self.unreported.append(&mut self.awaiting_retry);
             self.retry_at = None;
@@ -188,8 +195,12 @@ impl FollowedPartitions {
     /// Charges the replication throttle for a response that was appended. Returns whether the partition's next fetch has to wait for the throttle, because the replica is throttled and still behind.
     fn charge_throttle(&mut self, key: PartitionKey, records: &ReplicaRecords) -> bool {
         let high_watermark = records.high_watermark;
-        let Some(followed) = self.partitions.get_mut(&key) else { return false };
-        let Some(position) = followed.position else { return false };
+        let Some(followed) = self.partitions.get_mut(&key) else {
+            return false;
+        };
+        let Some(position) = followed.position else {
+            return false;
+        };
 
         // A replica counts as new from a fetch with an empty log until it has caught up.
         followed.is_new_replica |= position.offset == position.log_start;
@@ -200,23 +211,33 @@ impl FollowedPartitions {
             return false;
         }
 
-        let log_end = followed.partition.log_if_open().map_or(position.offset, |log| log.log_end());
+        let log_end = followed
+            .partition
+            .log_if_open()
+            .map_or(position.offset, |log| log.log_end());
         let is_throttled = if followed.is_new_replica {
             followed.partition.is_new_follower_throttled()
         } else {
             followed.partition.is_follower_throttled()
         };
         let is_behind = log_end < high_watermark;
-        let newly_committed =
-            followed.throttled_high_watermark.map_or(0, |previous| high_watermark - previous);
+        let newly_committed = followed
+            .throttled_high_watermark
+            .map_or(0, |previous| high_watermark - previous);
         let is_charged = is_throttled && (followed.throttled_high_watermark.is_some() || is_behind);
         let bytes = if is_charged {
-            throttled_bytes(records.batches.len(), log_end - position.offset, newly_committed)
+            throttled_bytes(
+                records.batches.len(),
+                log_end - position.offset,
+                newly_committed,
+            )
         } else {
             0
         };
         let prepaid = std::mem::take(&mut followed.prepaid_bytes);
-        self.context.follower_throttle.charge(bytes, prepaid, self.context.env.clock.monotonic());
+        self.context
+            .follower_throttle
+            .charge(bytes, prepaid, self.context.env.clock.monotonic());
 
         followed.is_new_replica &= is_behind;
         followed.throttled_high_watermark = (is_throttled && is_behind).then_some(high_watermark);
@@ -230,9 +251,14 @@ impl FollowedPartitions {
         let mut positions = Vec::new();
         let mut needs_disk = Vec::new();
         for key in std::mem::take(&mut self.unreported) {
-            let Some(followed) = self.partitions.get_mut(&key) else { continue };
+            let Some(followed) = self.partitions.get_mut(&key) else {
+                continue;
+            };
             followed.accepts_responses = false;
-            match followed.partition.next_fetch_position(self.leader, DiskWait::Never) {
+            match followed
+                .partition
+                .next_fetch_position(self.leader, DiskWait::Never)
+            {
                 NextFetch::WouldBlock => needs_disk.push((key, followed.partition.clone())),
                 next => self.add_position(key, next, &mut positions),
             }
@@ -244,7 +270,10 @@ impl FollowedPartitions {
                 needs_disk
                     .into_iter()
                     .map(|(key, partition)| {
-                        (key, partition.next_fetch_position(leader, DiskWait::Allowed))
+                        (
+                            key,
+                            partition.next_fetch_position(leader, DiskWait::Allowed),
+                        )
                     })
                     .collect::<Vec<_>>()
             });
@@ -260,12 +289,16 @@ impl FollowedPartitions {
     pub fn take_acks(&mut self) -> Vec<PartitionAck> {
         let mut acks = Vec::new();
         self.unacknowledged.retain(|key| {
-            let Some(followed) =
-                self.partitions.get_mut(key).filter(|followed| followed.accepts_responses)
+            let Some(followed) = self
+                .partitions
+                .get_mut(key)
+                .filter(|followed| followed.accepts_responses)
             else {
                 return false;
             };
-            let Some(position) = followed.position else { return false };
+            let Some(position) = followed.position else {
+                return false;
+            };
             let Some(ack) = followed.partition.build_ack(&position) else {
                 // The log has changed or failed, so the leader needs a new position instead.
                 self.unreported.insert(*key);
@@ -283,7 +316,11 @@ impl FollowedPartitions {
 
     /// Requests a sync of the unacknowledged batches. None was requested if their topic had `durability=relaxed` when they arrived.
     pub fn flush_unacknowledged(&self) {
-        for followed in self.unacknowledged.iter().filter_map(|key| self.partitions.get(key)) {
+        for followed in self
+            .unacknowledged
+            .iter()
+            .filter_map(|key| self.partitions.get(key))
+        {
             followed.partition.request_sync();
         }
     }
@@ -342,9 +379,12 @@ impl FollowedPartitions {
                 for partition in applied_inline.drain(..) {
                     partition.start_sync();
                 }
-                self.apply_on_blocking_thread(std::mem::take(&mut deferred)).await;
+                self.apply_on_blocking_thread(std::mem::take(&mut deferred))
+                    .await;
             }
-            let Some(fetched) = self.match_response(response, stream_position) else { continue };
+            let Some(fetched) = self.match_response(response, stream_position) else {
+                continue;
+            };
 
             let outcome = if total_bytes > INLINE_BYTES_MAX {
                 FetchOutcome::WouldBlock
@@ -413,7 +453,9 @@ impl FollowedPartitions {
     ) {
         let task = env::blocking(move || {
             let outcomes = Vec::from_iter(
-                deferred.into_values().map(|fetched| (fetched.apply(DiskWait::Allowed), fetched)),
+                deferred
+                    .into_values()
+                    .map(|fetched| (fetched.apply(DiskWait::Allowed), fetched)),
             );
             for (_, fetched) in &outcomes {
                 fetched.partition.start_sync();
@@ -441,17 +483,27 @@ impl FollowedPartitions {
     /// Decides from the result of applying a response when the partition reports its next fetch position: at once, after the throttle or a retry delay, or not at all while the leader goes on streaming.
     fn schedule_next_fetch(&mut self, fetched: &FetchedPartition, outcome: FetchOutcome) {
         let key = partition_key(&fetched.partition);
-        let has_moved =
-            matches!(outcome, FetchOutcome::Appended { .. } | FetchOutcome::PositionChanged);
-        let is_throttled =
-            if has_moved { self.charge_throttle(key, &fetched.records) } else { false };
-        let Some(followed) = self.partitions.get_mut(&key) else { return };
+        let has_moved = matches!(
+            outcome,
+            FetchOutcome::Appended { .. } | FetchOutcome::PositionChanged
+        );
+        let is_throttled = if has_moved {
+            self.charge_throttle(key, &fetched.records)
+        } else {
+            false
+        };
+        let Some(followed) = self.partitions.get_mut(&key) else {
+            return;
+        };
 
         match outcome {
             _ if is_throttled => self.throttled.push_back(key),
             FetchOutcome::Appended { end, last_epoch } if fetched.streams_more => {
-                followed.position =
-                    Some(ReplicaPosition { offset: end, last_epoch, ..fetched.position });
+                followed.position = Some(ReplicaPosition {
+                    offset: end,
+                    last_epoch,
+                    ..fetched.position
+                });
                 self.unacknowledged.insert(key);
                 return;
             }

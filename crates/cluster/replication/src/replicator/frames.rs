@@ -154,13 +154,16 @@ impl WirePosition {
 impl PartitionHeader {
     /// The header that precedes one partition's batches in a response to a follower.
     fn from_response(FollowerResponse { position, outcome }: &FollowerResponse) -> PartitionHeader {
-        let outcome = outcome.as_ref().map_err(|error| *error).map(|records| BatchesHeader {
-            high_watermark: records.high_watermark.0,
-            log_start: records.log_start.0,
-            diverging: records.diverging.map(|(epoch, end)| (epoch.0, end.0)),
-            streams_more: records.streams_more,
-            len: records.slice.len(),
-        });
+        let outcome = outcome
+            .as_ref()
+            .map_err(|error| *error)
+            .map(|records| BatchesHeader {
+                high_watermark: records.high_watermark.0,
+                log_start: records.log_start.0,
+                diverging: records.diverging.map(|(epoch, end)| (epoch.0, end.0)),
+                streams_more: records.streams_more,
+                len: records.slice.len(),
+            });
         PartitionHeader {
             topic: position.topic_id,
             partition: position.partition,
@@ -176,7 +179,11 @@ pub fn encode_response_header(responses: &[FollowerResponse]) -> io::Result<Vec<
     let headers = Vec::from_iter(responses.iter().map(PartitionHeader::from_response));
     encode_frame(
         &headers,
-        headers.iter().flat_map(|header| &header.outcome).map(|batches| batches.len).sum(),
+        headers
+            .iter()
+            .flat_map(|header| &header.outcome)
+            .map(|batches| batches.len)
+            .sum(),
     )
 }
 
@@ -200,14 +207,21 @@ pub(super) fn decode_response(
     let (headers, mut rest) =
         postcard::take_from_bytes::<Vec<PartitionHeader>>(frame).map_err(io::Error::other)?;
     let decode = |header: PartitionHeader| {
-        let streams_more = header.outcome.as_ref().is_ok_and(|batches| batches.streams_more);
+        let streams_more = header
+            .outcome
+            .as_ref()
+            .is_ok_and(|batches| batches.streams_more);
         let outcome = match header.outcome {
             Ok(batches) => Ok(ReplicaRecords {
                 high_watermark: Offset(batches.high_watermark),
                 log_start: Offset(batches.log_start),
-                diverging: batches.diverging.map(|(epoch, end)| (LeaderEpoch(epoch), Offset(end))),
-                batches: frame
-                    .slice_ref(rest.split_off(..batches.len).ok_or(ErrorKind::InvalidData)?),
+                diverging: batches
+                    .diverging
+                    .map(|(epoch, end)| (LeaderEpoch(epoch), Offset(end))),
+                batches: frame.slice_ref(
+                    rest.split_off(..batches.len)
+                        .ok_or(ErrorKind::InvalidData)?,
+                ),
             }),
             Err(FollowerFetchError::OutOfRange) => Err(ReplicaFetchError::OutOfRange),
             Err(FollowerFetchError::Storage) => Err(ReplicaFetchError::Storage),
@@ -257,8 +271,13 @@ mod tests {
             fetch_offset: 4,
             outcome: Ok(batches),
         };
-        let frame =
-            Bytes::from([&encode_frame(&vec![header], 5).unwrap()[LEN_BYTES..], b"batch"].concat());
+        let frame = Bytes::from(
+            [
+                &encode_frame(&vec![header], 5).unwrap()[LEN_BYTES..],
+                b"batch",
+            ]
+            .concat(),
+        );
         let (part, _) = decode_response(&frame).unwrap().remove(0);
         assert_eq!(part.outcome.unwrap().batches, "batch");
 

@@ -81,7 +81,11 @@ impl Replicator {
                 if let Some(change) = partition.take_isr_change() {
                     let key = (change.topic, change.partition);
                     let weak_partition = Arc::downgrade(&partition);
-                    self.isr_changes.lists.lock().in_flight.insert(key, weak_partition);
+                    self.isr_changes
+                        .lists
+                        .lock()
+                        .in_flight
+                        .insert(key, weak_partition);
                     changes.push(change);
                 }
             }
@@ -161,14 +165,22 @@ impl Replicator {
             high_watermark: Offset::ZERO,
             last_progress_at: now,
         };
-        watched.extend(self.context.lag_watch_queue.take_all().into_iter().map(start_watching));
+        watched.extend(
+            self.context
+                .lag_watch_queue
+                .take_all()
+                .into_iter()
+                .map(start_watching),
+        );
 
         watched.retain(|entry| entry.partition.check_follower_lag(now, max_lag));
         for entry in watched.iter_mut() {
             entry.update(now);
         }
 
-        let stuck = watched.iter().filter(|entry| now >= entry.last_progress_at + STUCK_AFTER);
+        let stuck = watched
+            .iter()
+            .filter(|entry| now >= entry.last_progress_at + STUCK_AFTER);
         let stuck = Vec::from_iter(stuck.map(|entry| entry.partition.id().clone()));
 
         let previously_stuck = std::mem::replace(&mut *self.watched.stuck.lock(), stuck.clone());

@@ -26,7 +26,10 @@ pub(super) struct NodeConnector {
 
 impl NodeConnector {
     pub fn new(env: Env, node: NodeId) -> NodeConnector {
-        NodeConnector { env, client_id: format!("walser-replica-{node}") }
+        NodeConnector {
+            env,
+            client_id: format!("walser-replica-{node}"),
+        }
     }
 }
 
@@ -35,7 +38,9 @@ impl Network for NodeConnector {
         Box::pin(async move {
             let connect = client::open_node_stream(&self.env.net, &address, &self.client_id, hello);
             let result = env::clock::timeout(CONNECT_TIMEOUT, connect).await;
-            result.ok_or(io::ErrorKind::TimedOut)?.map_err(io::Error::other)
+            result
+                .ok_or(io::ErrorKind::TimedOut)?
+                .map_err(io::Error::other)
         })
     }
 }

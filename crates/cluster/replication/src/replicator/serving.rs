@@ -46,8 +46,14 @@ impl Replicator {
             return None;
         }
 
-        let session = self.sessions.register(FetchSession::new(NodeId(node), broker_epoch))?;
-        Some(FollowerStream { context: self.context.clone(), session, heartbeat: Notify::new() })
+        let session = self
+            .sessions
+            .register(FetchSession::new(NodeId(node), broker_epoch))?;
+        Some(FollowerStream {
+            context: self.context.clone(),
+            session,
+            heartbeat: Notify::new(),
+        })
     }
 }
 
@@ -95,7 +101,8 @@ impl ReportReader<'_> {
             if session.is_closed() {
                 return Poll::Ready(Err(ErrorKind::ConnectionAborted.into()));
             }
-            self.heartbeat_timer.set(Deadline::after(HEARTBEAT_INTERVAL));
+            self.heartbeat_timer
+                .set(Deadline::after(HEARTBEAT_INTERVAL));
             self.stream.heartbeat.notify_one();
         }
 
@@ -107,8 +114,11 @@ impl ReportReader<'_> {
                 }
             }
 
-            let positions =
-                report.positions.iter().map(WirePosition::to_replica_position).collect();
+            let positions = report
+                .positions
+                .iter()
+                .map(WirePosition::to_replica_position)
+                .collect();
             session.apply_report(&report.forgotten, positions, find_partition);
         }
     }

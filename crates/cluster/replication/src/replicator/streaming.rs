@@ -23,8 +23,14 @@ impl Fetcher {
         params: &ConnectionParams,
         partitions: &mut FollowedPartitions,
     ) -> io::Result<()> {
-        let hello = Hello { node: self.context.node.0, broker_epoch: params.local_broker_epoch };
-        let mut socket = self.network.open_stream(params.address.clone(), hello.encode()?).await?;
+        let hello = Hello {
+            node: self.context.node.0,
+            broker_epoch: params.local_broker_epoch,
+        };
+        let mut socket = self
+            .network
+            .open_stream(params.address.clone(), hello.encode()?)
+            .await?;
         let mut frames = FrameReader::with_limit(usize::MAX);
         let mut heartbeat_timer = Timer::at(Deadline::after(HEARTBEAT_INTERVAL));
         let mut missed_heartbeats = 0;
@@ -79,11 +85,21 @@ async fn send_report(socket: &mut Stream, partitions: &mut FollowedPartitions) -
         return Ok(());
     }
 
-    let positions = positions.iter().map(WirePosition::from_replica_position).collect();
-    let frame = FollowerReport { acks, forgotten, positions }.encode()?;
+    let positions = positions
+        .iter()
+        .map(WirePosition::from_replica_position)
+        .collect();
+    let frame = FollowerReport {
+        acks,
+        forgotten,
+        positions,
+    }
+    .encode()?;
     let sending = async {
         socket.write_all(&frame).await?;
         socket.flush().await
     };
-    timeout(HEARTBEAT_INTERVAL * MISSED_HEARTBEATS_MAX, sending).await.ok_or(ErrorKind::TimedOut)?
+    timeout(HEARTBEAT_INTERVAL * MISSED_HEARTBEATS_MAX, sending)
+        .await
+        .ok_or(ErrorKind::TimedOut)?
 }

@@ -74,7 +74,10 @@ impl Socket {
     fn wire_to(&self, address: &str) -> Wire {
         let wires = self.wires.0.lock();
         let find = |address: &str| wires.get(address).cloned().unwrap_or_default();
-        Wire { to: find(address), from: find(&self.own) }
+        Wire {
+            to: find(address),
+            from: find(&self.own),
+        }
     }
 }
 
@@ -90,7 +93,9 @@ impl Wire {
     /// The leader's end of a stream.
     async fn serve(self, hello: Vec<u8>, mut socket: Stream) -> Option<()> {
         let node = self.ends()?;
-        let follower = node.replicator.accept_stream(hello.strip_prefix(OPEN_STREAM)?)?;
+        let follower = node
+            .replicator
+            .accept_stream(hello.strip_prefix(OPEN_STREAM)?)?;
         let find = |_, index| {
             node.positions.fetch_add(1, Ordering::Relaxed);
             node.partitions.lock().get(&index).cloned()
@@ -103,9 +108,15 @@ impl Wire {
                 parts = follower.next_response(&find) => parts.ok()?,
             };
             self.ends()?;
-            socket.write_all(&encode_response_header(&parts).unwrap()).await.ok()?;
+            socket
+                .write_all(&encode_response_header(&parts).unwrap())
+                .await
+                .ok()?;
             for records in parts.iter().flat_map(|part| &part.outcome) {
-                socket.write_all(&records.slice.load().unwrap()).await.ok()?;
+                socket
+                    .write_all(&records.slice.load().unwrap())
+                    .await
+                    .ok()?;
             }
         }
     }
@@ -136,7 +147,12 @@ impl Cluster {
             .map(|id| {
                 (
                     NodeId(id),
-                    Peer { address: id.to_string(), epoch: 0, alive: true, is_demoted: false },
+                    Peer {
+                        address: id.to_string(),
+                        epoch: 0,
+                        alive: true,
+                        is_demoted: false,
+                    },
                 )
             })
             .collect();
@@ -159,7 +175,10 @@ impl Cluster {
             }
             node.replicator.set_nodes(0, peers.clone());
         }
-        Cluster { nodes, images: vec![image; partitions] }
+        Cluster {
+            nodes,
+            images: vec![image; partitions],
+        }
     }
 
     /// Changes the metadata of a partition and tells the nodes that are not cut off.
@@ -167,7 +186,11 @@ impl Cluster {
         let image = &mut self.images[index];
         change(image);
         image.partition_epoch += 1;
-        for node in self.nodes.iter().filter(|node| !node.is_cut_off.load(Ordering::Acquire)) {
+        for node in self
+            .nodes
+            .iter()
+            .filter(|node| !node.is_cut_off.load(Ordering::Acquire))
+        {
             node.partition(index).apply_metadata(image).unwrap();
         }
     }
@@ -197,7 +220,10 @@ impl Node {
         let dir = Arc::new(LogDir::open(&env, Path::new("/data"), id).unwrap());
         let syncer = Arc::new(Syncer::start(dir.clone(), AtOnce).unwrap());
         let partitions = AtomicUsize::new(0);
-        let socket = Arc::new(Socket { wires: wires.clone(), own: id.to_string() });
+        let socket = Arc::new(Socket {
+            wires: wires.clone(),
+            own: id.to_string(),
+        });
         let node = Arc::new(Node {
             sim,
             storage: Arc::new(Storage {
@@ -217,8 +243,15 @@ impl Node {
     }
 
     fn create(&self, index: i32, image: &PartitionImage, durability: Durability) {
-        let id = PartitionId { topic_id: TOPIC, topic: "t".into(), index };
-        let config = Arc::new(LogConfig { durability, ..LogConfig::default() });
+        let id = PartitionId {
+            topic_id: TOPIC,
+            topic: "t".into(),
+            index,
+        };
+        let config = Arc::new(LogConfig {
+            durability,
+            ..LogConfig::default()
+        });
         let storage = self.storage.clone();
         let partition = Partition::new(id, storage, config, false, image, &self.replicator.context);
         partition.set_min_in_sync(1);
@@ -231,14 +264,23 @@ impl Node {
 
     fn append(&self, index: usize, value: &str) -> Result<AppendedBatches, PartitionAppendError> {
         let mut batch = BatchBuilder::new(Codec::None);
-        batch.push(Timestamp(self.sim.env().clock.wall_ms()), None, Some(value.as_bytes()), &[]);
-        self.partition(index).append(&batch.build().unwrap(), AppendOrigin::Client, 1)
+        batch.push(
+            Timestamp(self.sim.env().clock.wall_ms()),
+            None,
+            Some(value.as_bytes()),
+            &[],
+        );
+        self.partition(index)
+            .append(&batch.build().unwrap(), AppendOrigin::Client, 1)
     }
 
     /// The batches of a partition.
     fn bytes(&self, index: usize) -> Bytes {
         let log = self.partition(index).log().unwrap();
-        log.read(log.log_start(), Offset::MAX, usize::MAX).unwrap().load().unwrap()
+        log.read(log.log_start(), Offset::MAX, usize::MAX)
+            .unwrap()
+            .load()
+            .unwrap()
     }
 }
 
@@ -261,7 +303,9 @@ async fn outcome(partition: &Partition, appended: &AppendedBatches) -> Result<()
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn records_count_once_all_have_them_and_are_the_same_everywhere() {
     let cluster = Cluster::new(1);
-    let [leader, second, third] = &cluster.nodes[..] else { unreachable!() };
+    let [leader, second, third] = &cluster.nodes[..] else {
+        unreachable!()
+    };
     for value in 0..50 {
         let appended = leader.append(0, &value.to_string()).unwrap();
         assert_eq!(outcome(&leader.partition(0), &appended).await, Ok(()));
@@ -274,11 +318,25 @@ async fn records_count_once_all_have_them_and_are_the_same_everywhere() {
     assert_eq!(leader.bytes(0), second.bytes(0));
     assert_eq!(leader.bytes(0), third.bytes(0));
     // The last high watermark arrives without another record, and so does the log start.
-    until("the high watermark", || third.partition(0).high_watermark() == Offset(50)).await;
-    leader.partition(0).log().unwrap().advance_log_start(Offset(20)).unwrap();
+    until("the high watermark", || {
+        third.partition(0).high_watermark() == Offset(50)
+    })
+    .await;
+    leader
+        .partition(0)
+        .log()
+        .unwrap()
+        .advance_log_start(Offset(20))
+        .unwrap();
     leader.partition(0).announce_log_start();
-    until("the log start", || third.partition(0).log_start() == Offset(20)).await;
-    assert!(matches!(second.append(0, "x"), Err(PartitionAppendError::NotLeader)));
+    until("the log start", || {
+        third.partition(0).log_start() == Offset(20)
+    })
+    .await;
+    assert!(matches!(
+        second.append(0, "x"),
+        Err(PartitionAppendError::NotLeader)
+    ));
     cluster.stop().await;
 }
 
@@ -298,18 +356,27 @@ async fn a_leader_that_was_cut_off_gives_up_what_nobody_else_has() {
     assert_eq!(outcome(&nodes[1].partition(0), &second).await, Ok(()));
     assert!(nodes[1].partition(0).is_high_watermark_current());
     let old = nodes[0].partition(0);
-    assert_eq!(old.ack_outcome(lost.end_offset, lost.epoch), None, "nobody has it");
+    assert_eq!(
+        old.ack_outcome(lost.end_offset, lost.epoch),
+        None,
+        "nobody has it"
+    );
 
     nodes[0].is_cut_off.store(false, Ordering::Release);
     old.apply_metadata(&cluster.images[0]).unwrap();
-    until("the new record", || old.high_watermark() == second.end_offset).await;
+    until("the new record", || {
+        old.high_watermark() == second.end_offset
+    })
+    .await;
     let ended = old.ack_outcome(lost.end_offset, lost.epoch);
     assert_eq!(ended, Some(Err(AckError::NotLeader)));
     assert_eq!(nodes[0].bytes(0), nodes[1].bytes(0));
 
     // It has everything, so its leader wants it back.
     let wanted = nodes[1].replicator.next_isr_changes();
-    let wanted = env::clock::timeout(Duration::from_secs(10), wanted).await.unwrap();
+    let wanted = env::clock::timeout(Duration::from_secs(10), wanted)
+        .await
+        .unwrap();
     assert_eq!(wanted.len(), 1);
     assert_eq!(wanted[0].isr.len(), 3, "{wanted:?}");
     assert_eq!((wanted[0].leader_epoch, wanted[0].partition_epoch), (1, 1));
@@ -330,14 +397,22 @@ async fn a_replica_that_does_not_answer_leaves_the_in_sync_set() {
             if let Some(wanted) = env::clock::timeout(Duration::from_millis(500), wanted).await {
                 return wanted;
             }
-            assert_eq!(leader.ack_outcome(appended.end_offset, appended.epoch), None);
+            assert_eq!(
+                leader.ack_outcome(appended.end_offset, appended.epoch),
+                None
+            );
         }
     };
 
-    let wanted = env::clock::timeout(Duration::from_secs(20), wanted).await.unwrap();
+    let wanted = env::clock::timeout(Duration::from_secs(20), wanted)
+        .await
+        .unwrap();
     assert_eq!(wanted[0].isr.len(), 2, "{wanted:?}");
     // Asked for is not decided.
-    assert_eq!(leader.ack_outcome(appended.end_offset, appended.epoch), None);
+    assert_eq!(
+        leader.ack_outcome(appended.end_offset, appended.epoch),
+        None
+    );
 
     cluster.change(0, |image| image.isr = [NodeId(0), NodeId(1)].into());
     assert_eq!(outcome(&leader, &appended).await, Ok(()));
@@ -353,7 +428,10 @@ async fn a_partition_is_watched_while_its_log_is_being_closed() {
     // The partition hears of it a moment later.
     leader.log().unwrap().close().unwrap();
     cluster.change(0, |image| image.isr = [NodeId(0), NodeId(1)].into());
-    assert!(leader.check_follower_lag(Duration::ZERO, Duration::MAX), "a replica is out of sync");
+    assert!(
+        leader.check_follower_lag(Duration::ZERO, Duration::MAX),
+        "a replica is out of sync"
+    );
     cluster.stop().await;
 }
 
@@ -372,7 +450,10 @@ async fn idle_partitions_are_named_once() {
     }
 
     let more = named() - before;
-    assert!(more <= 2 * 21, "{more} positions for 20 records of one partition");
+    assert!(
+        more <= 2 * 21,
+        "{more} positions for 20 records of one partition"
+    );
     // A log is opened for its first record, and not for its position.
     assert_eq!(cluster.nodes[1].storage.dir.open_logs().len(), 1);
     assert_eq!(leader.storage.dir.open_logs().len(), 1);
@@ -391,11 +472,17 @@ async fn a_new_leader_is_followed_at_once() {
         let clock = env::clock::SystemClock::new();
         cluster.elect(i32::try_from(leader).unwrap(), &[0, 1, 2]);
         let appended = nodes[leader].append(0, "x").unwrap();
-        assert_eq!(outcome(&nodes[leader].partition(0), &appended).await, Ok(()));
+        assert_eq!(
+            outcome(&nodes[leader].partition(0), &appended).await,
+            Ok(())
+        );
         fastest = fastest.min(env::Clock::monotonic(&clock));
     }
 
-    assert!(fastest < super::frames::HEARTBEAT_INTERVAL / 2, "{fastest:?}");
+    assert!(
+        fastest < super::frames::HEARTBEAT_INTERVAL / 2,
+        "{fastest:?}"
+    );
     cluster.stop().await;
 }
 
@@ -408,27 +495,41 @@ async fn followers_may_know_a_partition_before_its_leader() {
         env::clock::sleep(Duration::from_millis(20)).await;
     }
     let appended = cluster.nodes[0].append(1, "x").unwrap();
-    assert_eq!(outcome(&cluster.nodes[0].partition(1), &appended).await, Ok(()));
+    assert_eq!(
+        outcome(&cluster.nodes[0].partition(1), &appended).await,
+        Ok(())
+    );
 
     let retired = cluster.nodes[0].partition(1);
     let second = cluster.nodes[0].append(1, "y").unwrap();
-    cluster.nodes.iter().for_each(|node| node.partition(1).stop_replica());
+    cluster
+        .nodes
+        .iter()
+        .for_each(|node| node.partition(1).stop_replica());
     let ended = retired.ack_outcome(second.end_offset, second.epoch);
-    assert!(matches!(ended, Some(Ok(()) | Err(AckError::Deleted))), "{ended:?}");
+    assert!(
+        matches!(ended, Some(Ok(()) | Err(AckError::Deleted))),
+        "{ended:?}"
+    );
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn records_of_a_relaxed_topic_count_once_all_have_them_in_memory() {
     let cluster = Cluster::with(1, Durability::Relaxed);
-    let [leader, second, third] = &cluster.nodes[..] else { unreachable!() };
+    let [leader, second, third] = &cluster.nodes[..] else {
+        unreachable!()
+    };
     for value in 0..20 {
         let appended = leader.append(0, &value.to_string()).unwrap();
         assert_eq!(outcome(&leader.partition(0), &appended).await, Ok(()));
         assert_eq!(leader.bytes(0), second.bytes(0));
         assert_eq!(leader.bytes(0), third.bytes(0));
     }
-    assert_eq!(second.partition(0).log().unwrap().durable_end(), Offset::ZERO);
+    assert_eq!(
+        second.partition(0).log().unwrap().durable_end(),
+        Offset::ZERO
+    );
     cluster.stop().await;
 }
 
@@ -440,20 +541,33 @@ async fn a_new_replica_joins_if_it_hears_of_itself_before_its_leader_does() {
         image.isr = image.replicas.clone();
         image.leader_epoch.0 += 1;
     });
-    let [leader, new, _] = &cluster.nodes[..] else { unreachable!() };
+    let [leader, new, _] = &cluster.nodes[..] else {
+        unreachable!()
+    };
     let appended = leader.append(0, "last").unwrap();
     assert_eq!(outcome(&leader.partition(0), &appended).await, Ok(()));
     let mut image = cluster.images[0].clone();
     image.replicas = [NodeId(0), NodeId(1)].into();
     image.partition_epoch += 1;
     new.partition(0).apply_metadata(&image).unwrap();
-    until("the copy", || new.partition(0).high_watermark() == Offset(1)).await;
+    until("the copy", || {
+        new.partition(0).high_watermark() == Offset(1)
+    })
+    .await;
     // Long enough for the follower to name its last position.
     env::clock::sleep(Duration::from_millis(100)).await;
 
     leader.partition(0).apply_metadata(&image).unwrap();
-    let wanted = env::clock::timeout(Duration::from_secs(10), leader.replicator.next_isr_changes());
-    assert_eq!(wanted.await.expect("the leader asks for the new replica")[0].isr.len(), 2);
+    let wanted = env::clock::timeout(
+        Duration::from_secs(10),
+        leader.replicator.next_isr_changes(),
+    );
+    assert_eq!(
+        wanted.await.expect("the leader asks for the new replica")[0]
+            .isr
+            .len(),
+        2
+    );
     cluster.stop().await;
 }
 
@@ -463,20 +577,40 @@ async fn a_failed_change_comes_again_after_an_update_that_has_not_decided_it() {
     let mut cluster = Cluster::new(1);
     cluster.change(0, |image| image.isr = [NodeId(0), NodeId(1)].into());
     let leader = &cluster.nodes[0];
-    let wanted =
-        || env::clock::timeout(Duration::from_secs(10), leader.replicator.next_isr_changes());
+    let wanted = || {
+        env::clock::timeout(
+            Duration::from_secs(10),
+            leader.replicator.next_isr_changes(),
+        )
+    };
 
-    let mut changes = wanted().await.expect("the leader asks for the third replica");
-    for refusal in [None, Some(metadata::ControllerError::IneligibleReplica { node: NodeId(2) })] {
-        leader.partition(0).apply_metadata(&cluster.images[0]).unwrap();
-        leader.replicator.on_isr_change_failed(&changes[0], refusal.as_ref());
-        changes = wanted().await.unwrap_or_else(|| panic!("no change comes after {refusal:?}"));
+    let mut changes = wanted()
+        .await
+        .expect("the leader asks for the third replica");
+    for refusal in [
+        None,
+        Some(metadata::ControllerError::IneligibleReplica { node: NodeId(2) }),
+    ] {
+        leader
+            .partition(0)
+            .apply_metadata(&cluster.images[0])
+            .unwrap();
+        leader
+            .replicator
+            .on_isr_change_failed(&changes[0], refusal.as_ref());
+        changes = wanted()
+            .await
+            .unwrap_or_else(|| panic!("no change comes after {refusal:?}"));
         assert_eq!(changes[0].isr.len(), 3, "{changes:?}");
     }
 
     // An earlier attempt may have added the replica before the leader was removed, so the replica still has to count.
     let removed = metadata::ControllerError::UnknownBroker { node: NodeId(0) };
-    assert!(!leader.partition(0).on_isr_change_failed(&changes[0], Some(&removed)));
+    assert!(
+        !leader
+            .partition(0)
+            .on_isr_change_failed(&changes[0], Some(&removed))
+    );
     cluster.stop().await;
 }
 
@@ -529,7 +663,11 @@ async fn a_reopened_log_keeps_its_last_stable_offset() {
         coordinator_epoch: 0,
         version: 1,
     };
-    partition.log().unwrap().append_marker(&marker, partition.leader_epoch()).unwrap();
+    partition
+        .log()
+        .unwrap()
+        .append_marker(&marker, partition.leader_epoch())
+        .unwrap();
     let committed = leader.append(0, "committed").unwrap();
     assert_eq!(outcome(&partition, &committed).await, Ok(()));
 
@@ -570,6 +708,9 @@ async fn a_log_that_was_reopened_just_before_a_crash_is_longer_than_the_catalogu
     let node = Node::on(node.sim.clone(), 0, &wires);
     image.leader_epoch.0 += 1;
     node.create(0, &image, Durability::Fsync);
-    assert!(!node.partition(0).is_high_watermark_current(), "its epoch begins after the record");
+    assert!(
+        !node.partition(0).is_high_watermark_current(),
+        "its epoch begins after the record"
+    );
     assert_eq!(node.partition(0).log_summary().unwrap().log_end, Offset(1));
 }

@@ -47,16 +47,25 @@ fn each_is_told_at_its_own_offset_in_whatever_order_they_came() {
     let offsets = [5, 3, 9, 3, 7, 1, 9, 4];
     let tasks = offsets.map(|_| Task::new());
     for (offset, (_, waker)) in offsets.iter().zip(&tasks) {
-        waiters.register(None, Offset(*offset), waker).expect("nothing is reached");
+        waiters
+            .register(None, Offset(*offset), waker)
+            .expect("nothing is reached");
     }
 
     for reached in 1..=9 {
         waiters.wake_up_to(Offset(reached));
         for (offset, (task, _)) in offsets.iter().zip(&tasks) {
             let expected = usize::from(*offset <= reached);
-            assert_eq!(task.woken(), expected, "who waits for {offset}, at {reached}");
+            assert_eq!(
+                task.woken(),
+                expected,
+                "who waits for {offset}, at {reached}"
+            );
         }
-        assert_eq!(waiters.len(), offsets.iter().filter(|offset| **offset > reached).count());
+        assert_eq!(
+            waiters.len(),
+            offsets.iter().filter(|offset| **offset > reached).count()
+        );
     }
 }
 

@@ -8,14 +8,24 @@ pub(super) fn blank_comments(text: &str) -> Vec<u8> {
     let mut is_quoted = false;
     loop {
         if !is_quoted && let Some((comment, after)) = split_comment(rest) {
-            out.extend(comment.iter().map(|&byte| if byte == b'\n' { byte } else { b' ' }));
+            out.extend(
+                comment
+                    .iter()
+                    .map(|&byte| if byte == b'\n' { byte } else { b' ' }),
+            );
             rest = after;
             continue;
         }
 
         // An escape is copied together with the next byte, so that `\"` does not end the string.
-        let len = if is_quoted && rest.starts_with(b"\\") { 2 } else { 1 };
-        let Some((token, after)) = rest.split_at_checked(len) else { break };
+        let len = if is_quoted && rest.starts_with(b"\\") {
+            2
+        } else {
+            1
+        };
+        let Some((token, after)) = rest.split_at_checked(len) else {
+            break;
+        };
         out.extend(token);
         rest = after;
         match token {

@@ -142,8 +142,13 @@ impl<'a> Comparison<'a> {
                 }
             }
             (TypeKind::Enum(reader_def), TypeKind::Enum(writer_def)) => {
-                self.budget
-                    .spend(writer_def.symbols.iter().map(|symbol| name_cost(symbol)).sum())?;
+                self.budget.spend(
+                    writer_def
+                        .symbols
+                        .iter()
+                        .map(|symbol| name_cost(symbol))
+                        .sum(),
+                )?;
                 if reader_def.default.is_none()
                     && missing_symbols(reader_def, writer_def).next().is_some()
                 {
@@ -187,8 +192,9 @@ impl<'a> Comparison<'a> {
         let name = self.writer.get(writer_type).short_name();
         // Charge the search by name to the limit on the comparison's work.
         self.budget.spend(branches.len() * name_cost(name))?;
-        let same_named_branch =
-            branches.iter().find(|&&branch| self.reader.get(branch).short_name() == name);
+        let same_named_branch = branches
+            .iter()
+            .find(|&&branch| self.reader.get(branch).short_name() == name);
         mismatches.push(Mismatch::MissingBranch(writer_type));
         mismatches
             .extend(same_named_branch.map(|&branch| Mismatch::Nested("", (branch, writer_type))));
@@ -208,8 +214,10 @@ impl<'a> Comparison<'a> {
         // In Java, no alias leads from a namespace to a type without one.
         let can_use_alias =
             reader_name.name.namespace().is_empty() || !writer_name.name.namespace().is_empty();
-        Ok(reader_name.name.simple_name() == writer_name.name.simple_name()
-            || (can_use_alias && reader_name.aliases.contains(&writer_name.name)))
+        Ok(
+            reader_name.name.simple_name() == writer_name.name.simple_name()
+                || (can_use_alias && reader_name.aliases.contains(&writer_name.name)),
+        )
     }
 
     /// Compares one of the reader's fields with the writer's field of the same name or alias. Without one, it needs a default. Returns the mismatch, if any.
@@ -223,13 +231,17 @@ impl<'a> Comparison<'a> {
         depth: usize,
     ) -> Result<Option<Mismatch<'a>>, BudgetExceeded> {
         let names = || [&field.name].into_iter().chain(&field.aliases);
-        self.budget.spend(names().map(|name| name_cost(name)).sum())?;
+        self.budget
+            .spend(names().map(|name| name_cost(name)).sum())?;
         let mut writer_fields = names().filter_map(|name| writer.field(name));
         match (writer_fields.next(), writer_fields.next()) {
             (Some(first), None) => {
                 self.compare_nested(&field.name, (field.type_id, first.type_id), depth)
             }
-            (None, _) => Ok(field.default.is_none().then_some(Mismatch::MissingDefault(field))),
+            (None, _) => Ok(field
+                .default
+                .is_none()
+                .then_some(Mismatch::MissingDefault(field))),
             (Some(first), Some(second)) => {
                 let record = self.reader.get(record_types.0);
                 self.ambiguous_alias.get_or_insert_with(|| Incompatibility {
@@ -270,7 +282,10 @@ impl<'a> Comparison<'a> {
                 let path = join_path(&path, &excerpt(path_segment));
                 self.budget.spend(mismatches.len() * name_cost(&path))?;
                 pending.extend(
-                    mismatches.into_iter().rev().map(|mismatch| (mismatch, inner, path.clone())),
+                    mismatches
+                        .into_iter()
+                        .rev()
+                        .map(|mismatch| (mismatch, inner, path.clone())),
                 );
             }
         }
@@ -329,13 +344,21 @@ impl<'a> Comparison<'a> {
                 )
             }
         };
-        Some(Incompatibility { rule, path, problem, fix })
+        Some(Incompatibility {
+            rule,
+            path,
+            problem,
+            fix,
+        })
     }
 }
 
 /// The writer's symbols that the reader's enum lacks.
 fn missing_symbols<'a>(reader: &'a Enum, writer: &'a Enum) -> impl Iterator<Item = &'a String> {
-    writer.symbols.iter().filter(|symbol| !reader.positions.contains_key(*symbol))
+    writer
+        .symbols
+        .iter()
+        .filter(|symbol| !reader.positions.contains_key(*symbol))
 }
 
 /// The steps for hashing or comparing a name.

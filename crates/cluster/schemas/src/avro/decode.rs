@@ -71,10 +71,18 @@ impl<'a> Decoder<'a> {
     ) -> Result<Value, ValidationError> {
         let types = self.types;
         let value = self.decode_non_union(branch, depth)?;
-        let TypeKind::Union(branches) = types.kind(id) else { return Ok(value) };
+        let TypeKind::Union(branches) = types.kind(id) else {
+            return Ok(value);
+        };
         let is_optional = branches.len() == 2
-            && branches.iter().any(|id| matches!(types.kind(*id), TypeKind::Null));
-        let branch_id = || branches.iter().find(|id| std::ptr::eq(types.get(**id), branch));
+            && branches
+                .iter()
+                .any(|id| matches!(types.kind(*id), TypeKind::Null));
+        let branch_id = || {
+            branches
+                .iter()
+                .find(|id| std::ptr::eq(types.get(**id), branch))
+        };
 
         // A union of null and one other type is never ambiguous.
         if is_optional
@@ -86,14 +94,21 @@ impl<'a> Decoder<'a> {
 
         // The wrapper's key is not in the payload, but counts towards the limit on the decoded size.
         self.charge_schema_text(branch.full_name())?;
-        Ok(Value::Object(Map::from_iter([(branch.full_name().to_owned(), value)])))
+        Ok(Value::Object(Map::from_iter([(
+            branch.full_name().to_owned(),
+            value,
+        )])))
     }
 
     /// The type of the next value. For a union, this reads the number of the branch.
     pub(super) fn read_branch(&mut self, id: TypeId) -> Result<&'a Type, ValidationError> {
         let ty = self.types.get(id);
-        let TypeKind::Union(branches) = &ty.kind else { return Ok(ty) };
-        Ok(self.types.get(*self.read_indexed(branches, "the union has no branch")?))
+        let TypeKind::Union(branches) = &ty.kind else {
+            return Ok(ty);
+        };
+        Ok(self
+            .types
+            .get(*self.read_indexed(branches, "the union has no branch")?))
     }
 
     /// Decodes a value of a type that is not a union, within the limits on depth and on the number of values.
@@ -200,7 +215,8 @@ impl<'a> Decoder<'a> {
                 let key = self.read_string()?;
                 object.insert(
                     key.to_owned(),
-                    self.decode_value(value_type, depth).map_err(|error| error.in_field(key))?,
+                    self.decode_value(value_type, depth)
+                        .map_err(|error| error.in_field(key))?,
                 );
             }
         }
@@ -237,7 +253,9 @@ impl<'a> Decoder<'a> {
         error_prefix: &str,
     ) -> Result<&'a T, ValidationError> {
         let number = self.read_long()?;
-        let item = usize::try_from(number).ok().and_then(|index| list.get(index));
+        let item = usize::try_from(number)
+            .ok()
+            .and_then(|index| list.get(index));
         item.ok_or_else(|| ValidationError::at_path("", format!("{error_prefix} number {number}")))
     }
 
@@ -249,9 +267,10 @@ impl<'a> Decoder<'a> {
 
     pub(super) fn read_boolean(&mut self) -> Result<bool, ValidationError> {
         match self.take()? {
-            [byte @ 2..=255] => {
-                Err(ValidationError::at_path("", format!("the byte {byte} is no boolean")))
-            }
+            [byte @ 2..=255] => Err(ValidationError::at_path(
+                "",
+                format!("the byte {byte} is no boolean"),
+            )),
             [byte] => Ok(byte == 1),
         }
     }
@@ -270,7 +289,10 @@ impl<'a> Decoder<'a> {
                 return Ok((zigzag >> 1).cast_signed() ^ -(zigzag & 1).cast_signed());
             }
         }
-        Err(ValidationError::at_path("", "a number has more than 64 bits"))
+        Err(ValidationError::at_path(
+            "",
+            "a number has more than 64 bits",
+        ))
     }
 
     pub(super) fn read_int(&mut self) -> Result<i32, ValidationError> {

@@ -14,10 +14,14 @@ pub(super) const NOT_FINITE: [&str; 3] = ["NaN", "Infinity", "-Infinity"];
 
 /// Returns a field's default. For a float or a double, a finite number in a string becomes that number.
 pub(super) fn parse_default(kind: &TypeKind, json: &Value) -> Value {
-    let text =
-        if matches!(kind, TypeKind::Float | TypeKind::Double) { json.as_str() } else { None };
-    let number =
-        text.and_then(|text| text.trim().parse::<f64>().ok()).filter(|number| number.is_finite());
+    let text = if matches!(kind, TypeKind::Float | TypeKind::Double) {
+        json.as_str()
+    } else {
+        None
+    };
+    let number = text
+        .and_then(|text| text.trim().parse::<f64>().ok())
+        .filter(|number| number.is_finite());
     number.map_or_else(|| json.clone(), Value::from)
 }
 
@@ -28,8 +32,16 @@ pub(super) fn check_default(
     field: &Field,
     budget: &mut WorkBudget,
 ) -> Result<(), String> {
-    let Some(default) = &field.default else { return Ok(()) };
-    if (DefaultChecker { types, enclosing_record, budget }).is_valid_for_field(field, default, 0)? {
+    let Some(default) = &field.default else {
+        return Ok(());
+    };
+    if (DefaultChecker {
+        types,
+        enclosing_record,
+        budget,
+    })
+    .is_valid_for_field(field, default, 0)?
+    {
         return Ok(());
     }
 
@@ -60,9 +72,14 @@ impl DefaultChecker<'_> {
         value: &Value,
         depth: usize,
     ) -> Result<bool, String> {
-        let is_float = matches!(self.types.kind(field.type_id), TypeKind::Float | TypeKind::Double);
-        let is_declared_default =
-            field.default.as_ref().is_some_and(|default| std::ptr::eq(default, value));
+        let is_float = matches!(
+            self.types.kind(field.type_id),
+            TypeKind::Float | TypeKind::Double
+        );
+        let is_declared_default = field
+            .default
+            .as_ref()
+            .is_some_and(|default| std::ptr::eq(default, value));
         if is_float && is_declared_default && NOT_FINITE.iter().any(|text| value == text) {
             return Ok(true);
         }
@@ -88,9 +105,9 @@ impl DefaultChecker<'_> {
                 Value::String(_),
             )
             | (TypeKind::ForwardRef(_), Value::Object(_)) => true,
-            (TypeKind::Int, _) => {
-                value.as_i64().is_some_and(|integer| i32::try_from(integer).is_ok())
-            }
+            (TypeKind::Int, _) => value
+                .as_i64()
+                .is_some_and(|integer| i32::try_from(integer).is_ok()),
             (TypeKind::Long, _) => value.is_i64(),
             (TypeKind::Array(id), Value::Array(items)) => {
                 self.are_valid_defaults(*id, items.iter(), depth)?

@@ -22,7 +22,10 @@ pub(super) fn encode(
     value: &Value,
     rounded: &RoundedNumbers<'_>,
 ) -> Result<Vec<u8>, ValidationError> {
-    let mut encoder = Encoder { rounded_numbers: Some(rounded), ..Encoder::new(schema) };
+    let mut encoder = Encoder {
+        rounded_numbers: Some(rounded),
+        ..Encoder::new(schema)
+    };
     encoder.write_value(schema.root, value, 0)?;
     Ok(encoder.out)
 }
@@ -68,7 +71,9 @@ impl<'a> Encoder<'a> {
                 branches.iter().position(|other| *other == id),
             ))
         };
-        let Some(branch_precedence) = precedence(branch) else { return true };
+        let Some(branch_precedence) = precedence(branch) else {
+            return true;
+        };
         // Without the budget to check, wrap: that is never ambiguous.
         if self.spend(branches.len()).is_err() {
             return true;
@@ -83,15 +88,21 @@ impl<'a> Encoder<'a> {
                 && precedence(id)
                     .is_some_and(|rival| rival < branch_precedence || is_alike(rival.0))
         };
-        branches.iter().any(|id| is_rival(*id) && self.can_encode(*id, value, depth))
+        branches
+            .iter()
+            .any(|id| is_rival(*id) && self.can_encode(*id, value, depth))
             || self.is_wrapper(branches, value, depth)
             || self.is_over_budget
     }
 
     /// Whether `value` is an object such as `{"int": 1}` that the decoder would produce as the wrapper of one of `branches`.
     fn is_wrapper(&mut self, branches: &[TypeId], value: &Value, depth: usize) -> bool {
-        let Some((key, inner)) = only_entry(value) else { return false };
-        let named_branch = branches.iter().find(|id| self.types.get(**id).full_name() == key);
+        let Some((key, inner)) = only_entry(value) else {
+            return false;
+        };
+        let named_branch = branches
+            .iter()
+            .find(|id| self.types.get(**id).full_name() == key);
         named_branch.is_some_and(|id| {
             self.needs_wrapper(branches, *id, inner, depth) && self.can_encode(*id, inner, depth)
         })
@@ -136,7 +147,8 @@ impl<'a> Encoder<'a> {
             (TypeKind::Array(id), Value::Array(items)) => {
                 self.write_count(items.len());
                 for (index, item) in items.iter().enumerate() {
-                    self.write_value(*id, item, depth + 1).map_err(|error| error.in_item(index))?;
+                    self.write_value(*id, item, depth + 1)
+                        .map_err(|error| error.in_item(index))?;
                 }
                 // An empty block ends the array. For an empty array, the count was that block.
                 if !items.is_empty() {
@@ -148,7 +160,8 @@ impl<'a> Encoder<'a> {
                 for (key, item) in object {
                     self.spend(key.len() / BYTES_PER_STEP)?;
                     self.write_bytes(key.as_bytes());
-                    self.write_value(*id, item, depth + 1).map_err(|error| error.in_field(key))?;
+                    self.write_value(*id, item, depth + 1)
+                        .map_err(|error| error.in_field(key))?;
                 }
                 if !object.is_empty() {
                     self.out.push(0);
@@ -171,8 +184,15 @@ impl<'a> Encoder<'a> {
         object: &Map<String, Value>,
         depth: usize,
     ) -> Result<(), ValidationError> {
-        self.spend(object.keys().map(|key| 1 + key.len() / BYTES_PER_STEP).sum())?;
-        let unknown_key = object.keys().find(|key| !record.positions.contains_key(*key));
+        self.spend(
+            object
+                .keys()
+                .map(|key| 1 + key.len() / BYTES_PER_STEP)
+                .sum(),
+        )?;
+        let unknown_key = object
+            .keys()
+            .find(|key| !record.positions.contains_key(*key));
         // Java's parser accepts extra keys in a default.
         if !self.is_encoding_default
             && let Some(key) = unknown_key
@@ -196,9 +216,10 @@ impl<'a> Encoder<'a> {
                     self.is_encoding_default = was_encoding_default;
                     result
                 }
-                (None, None) => {
-                    Err(ValidationError::at_path("", "the field is missing, and it has no default"))
-                }
+                (None, None) => Err(ValidationError::at_path(
+                    "",
+                    "the field is missing, and it has no default",
+                )),
             };
             result.map_err(|error| error.in_field(&field.name))?;
         }
@@ -227,8 +248,9 @@ impl<'a> Encoder<'a> {
             });
         }
 
-        let wrapped =
-            only_entry(value).filter(|_| !self.is_encoding_default).and_then(|(key, inner)| {
+        let wrapped = only_entry(value)
+            .filter(|_| !self.is_encoding_default)
+            .and_then(|(key, inner)| {
                 let by_full_name =
                     indexed_branches().find(|&(_, id)| types.get(id).full_name() == key);
                 Some((
@@ -249,7 +271,9 @@ impl<'a> Encoder<'a> {
         let mut best_error = None;
         for (_, (branch_index, id), candidate_value) in candidates {
             self.write_count(branch_index);
-            let Err(error) = self.write_value(id, candidate_value, depth) else { return Ok(()) };
+            let Err(error) = self.write_value(id, candidate_value, depth) else {
+                return Ok(());
+            };
             self.out.truncate(start);
             // A wrapper says which branch was meant. Otherwise the likeliest one came first.
             if best_error.is_none() || self.is_over_budget || !std::ptr::eq(candidate_value, value)
@@ -280,7 +304,10 @@ impl<'a> Encoder<'a> {
             TypeKind::Bytes if self.is_top_level_bytes => self.out = self.to_bytes(ty, value)?,
             TypeKind::Bytes => self.write_bytes(&self.to_bytes(ty, value)?),
             TypeKind::Fixed(size) => {
-                self.out.extend(self.to_bytes(ty, value).filter(|bytes| bytes.len() == *size)?);
+                self.out.extend(
+                    self.to_bytes(ty, value)
+                        .filter(|bytes| bytes.len() == *size)?,
+                );
             }
             _ => return None,
         }
@@ -302,12 +329,21 @@ impl<'a> Encoder<'a> {
 
     /// Converts a JSON number to a finite float. NaN and the infinities have to be given as strings.
     fn to_float<T: Float>(&self, value: &Value) -> Option<T> {
-        match (value, self.rounded_numbers.filter(|_| !self.is_encoding_default)) {
+        match (
+            value,
+            self.rounded_numbers.filter(|_| !self.is_encoding_default),
+        ) {
             (Value::Number(number), Some(rounded)) => rounded.to_nearest_float(number),
-            (Value::Number(number), None) => {
-                number.to_string().parse().ok().filter(|float: &T| (*float).into().is_finite())
-            }
-            _ => value.as_str().filter(|text| NOT_FINITE.contains(text))?.parse().ok(),
+            (Value::Number(number), None) => number
+                .to_string()
+                .parse()
+                .ok()
+                .filter(|float: &T| (*float).into().is_finite()),
+            _ => value
+                .as_str()
+                .filter(|text| NOT_FINITE.contains(text))?
+                .parse()
+                .ok(),
         }
     }
 
@@ -316,7 +352,9 @@ impl<'a> Encoder<'a> {
         match value {
             Value::String(text) => ty.logical?.parse_time(text),
             Value::Number(number)
-                if self.rounded_numbers.is_some_and(|rounded| rounded.was_rounded(number)) =>
+                if self
+                    .rounded_numbers
+                    .is_some_and(|rounded| rounded.was_rounded(number)) =>
             {
                 None
             }
@@ -328,9 +366,11 @@ impl<'a> Encoder<'a> {
     fn to_bytes(&self, ty: &Type, value: &Value) -> Option<Vec<u8>> {
         match ty.logical {
             // In a schema's default, each character up to U+00FF stands for one byte.
-            _ if self.is_encoding_default => {
-                value.as_str()?.chars().map(|char| char.try_into().ok()).collect()
-            }
+            _ if self.is_encoding_default => value
+                .as_str()?
+                .chars()
+                .map(|char| char.try_into().ok())
+                .collect(),
             Some(LogicalType::Decimal(decimal)) => {
                 let bytes = match value {
                     Value::Number(number) => decimal.parse(&match self.rounded_numbers {
@@ -391,7 +431,11 @@ impl<'a> Encoder<'a> {
 }
 
 fn only_entry(value: &Value) -> Option<(&String, &Value)> {
-    value.as_object().filter(|object| object.len() == 1)?.iter().next()
+    value
+        .as_object()
+        .filter(|object| object.len() == 1)?
+        .iter()
+        .next()
 }
 
 /// Whether the decoder prints exactly `text` for a value of this logical type. The encoder also accepts other spellings, such as
@@ -403,7 +447,9 @@ fn prints_as(logical: LogicalType, text: &str) -> bool {
         LogicalType::Decimal(decimal) => {
             decimal.parse(text).and_then(|bytes| decimal.format(&bytes))
         }
-        _ => logical.parse_time(text).and_then(|number| logical.format_time(number)),
+        _ => logical
+            .parse_time(text)
+            .and_then(|number| logical.format_time(number)),
     };
     printed.is_some_and(|printed| printed == text)
 }
@@ -431,7 +477,9 @@ fn branch_rank(branch: &Type, value: &Value) -> Option<u8> {
         (TypeKind::Int | TypeKind::Long, Value::Number(_)) => 4,
         (TypeKind::Bytes | TypeKind::Fixed(_), Value::Number(_)) if is_logical => 4,
         (_, Value::String(text))
-            if branch.logical.is_some_and(|logical| prints_as(logical, text)) =>
+            if branch
+                .logical
+                .is_some_and(|logical| prints_as(logical, text)) =>
         {
             2
         }

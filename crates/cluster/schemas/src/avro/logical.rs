@@ -55,8 +55,10 @@ impl LogicalType {
     pub(super) fn format_time(self, number: i64) -> Option<String> {
         let nanos = i128::from(number) * i128::from(self.unit_nanos());
         let seconds = i64::try_from(nanos.div_euclid(1_000_000_000)).ok()?;
-        let since_epoch =
-            SignedDuration::new(seconds, i32::try_from(nanos.rem_euclid(1_000_000_000)).ok()?);
+        let since_epoch = SignedDuration::new(
+            seconds,
+            i32::try_from(nanos.rem_euclid(1_000_000_000)).ok()?,
+        );
         let civil = epoch().checked_add(since_epoch).ok()?;
 
         match self {
@@ -73,10 +75,13 @@ impl LogicalType {
     /// Parses an ISO 8601 date or time into a count of this type's units since the Unix epoch. `None` if the text is invalid, is finer than the unit, or has a part that the type lacks, such as a zone.
     pub(super) fn parse_time(self, text: &str) -> Option<i64> {
         let (civil, offset) = if let LogicalType::Time(_) = self {
-            let is_time_only =
-                text.bytes().all(|byte| byte.is_ascii_digit() || b"T:.,".contains(&byte));
-            let time =
-                text.parse::<Time>().ok().filter(|_| is_time_only && text.rfind('T') <= Some(0));
+            let is_time_only = text
+                .bytes()
+                .all(|byte| byte.is_ascii_digit() || b"T:.,".contains(&byte));
+            let time = text
+                .parse::<Time>()
+                .ok()
+                .filter(|_| is_time_only && text.rfind('T') <= Some(0));
             (epoch().date().to_datetime(time?), 0)
         } else {
             // The library's timestamps end before the last day of 9999.
@@ -91,14 +96,23 @@ impl LogicalType {
                 }
                 _ => return None,
             };
-            (pieces.date().to_datetime(pieces.time().unwrap_or(Time::midnight())), offset)
+            (
+                pieces
+                    .date()
+                    .to_datetime(pieces.time().unwrap_or(Time::midnight())),
+                offset,
+            )
         };
 
         let since_epoch = civil.duration_since(epoch()) - SignedDuration::from_secs(offset.into());
         let nanos = since_epoch.as_nanos();
         let unit = i128::from(self.unit_nanos());
         let is_exact = nanos % unit == 0 && !is_leap_second(text);
-        if is_exact { i64::try_from(nanos / unit).ok() } else { None }
+        if is_exact {
+            i64::try_from(nanos / unit).ok()
+        } else {
+            None
+        }
     }
 
     /// Describes the values of this logical type, for an error message.
@@ -174,7 +188,11 @@ impl Decimal {
         if self.scale > 0 {
             text.insert(text.len() - self.scale, '.');
         }
-        Some(if is_negative { format!("-{text}") } else { text })
+        Some(if is_negative {
+            format!("-{text}")
+        } else {
+            text
+        })
     }
 
     /// Parses a text such as `-12.5` or `1e3` into the shortest unscaled big-endian number in two's complement. `None` if it is no number, or exceeds the precision or the scale.
@@ -192,7 +210,11 @@ impl Decimal {
         // The unscaled number is `digits` followed by `zeros` zeros. A negative count means more decimal places than the scale allows.
         let shift =
             (self.scale + trailing_zeros).checked_add_signed(exponent.parse::<i16>().ok()?.into());
-        let zeros = if digits.is_empty() { 0 } else { shift?.checked_sub(fraction.len())? };
+        let zeros = if digits.is_empty() {
+            0
+        } else {
+            shift?.checked_sub(fraction.len())?
+        };
         if digits.len() + zeros > self.precision {
             return None;
         }
@@ -244,7 +266,13 @@ pub(super) fn sign_extend(bytes: &[u8], size: usize) -> Option<Vec<u8>> {
 }
 
 pub(super) fn format_uuid(bytes: &[u8]) -> String {
-    let dash = |position| if [4, 6, 8, 10].contains(&position) { "-" } else { "" };
+    let dash = |position| {
+        if [4, 6, 8, 10].contains(&position) {
+            "-"
+        } else {
+            ""
+        }
+    };
     bytes
         .iter()
         .enumerate()
@@ -253,6 +281,10 @@ pub(super) fn format_uuid(bytes: &[u8]) -> String {
 }
 
 pub(super) fn parse_uuid(text: &str) -> Option<Vec<u8>> {
-    let bytes = u128::from_str_radix(&text.replace('-', ""), 16).ok()?.to_be_bytes();
-    format_uuid(&bytes).eq_ignore_ascii_case(text).then(|| bytes.to_vec())
+    let bytes = u128::from_str_radix(&text.replace('-', ""), 16)
+        .ok()?
+        .to_be_bytes();
+    format_uuid(&bytes)
+        .eq_ignore_ascii_case(text)
+        .then(|| bytes.to_vec())
 }

@@ -16,8 +16,18 @@ use crate::outcomes::WorkBudget;
 use crate::values::{self, describe_value, excerpt};
 
 /// The keys of a type that Avro defines. All others are custom properties.
-pub(super) const TYPE_KEYS: [&str; 10] =
-    ["type", "name", "namespace", "doc", "fields", "symbols", "items", "values", "size", "aliases"];
+pub(super) const TYPE_KEYS: [&str; 10] = [
+    "type",
+    "name",
+    "namespace",
+    "doc",
+    "fields",
+    "symbols",
+    "items",
+    "values",
+    "size",
+    "aliases",
+];
 pub(super) const FIELD_KEYS: [&str; 6] = ["name", "type", "doc", "default", "order", "aliases"];
 /// Java's longest array.
 const FIXED_BYTES_MAX: usize = (1 << 31) - 9;
@@ -89,7 +99,9 @@ impl Parser {
                 Err("a union has another union as a branch".to_owned())
             }
             Value::Array(branches) => {
-                let ids = branches.iter().map(|branch| self.parse_type(branch, namespace));
+                let ids = branches
+                    .iter()
+                    .map(|branch| self.parse_type(branch, namespace));
                 let union = TypeKind::Union(ids.collect::<Result<_, _>>()?);
                 Ok(self.types.push(Type::plain(union)))
             }
@@ -106,9 +118,15 @@ impl Parser {
             return Ok(self.types.push(Type::plain(kind)));
         }
         let full_name = self.qualify_name(name, namespace)?;
-        match self.ids_by_name.get(&full_name).or_else(|| self.ids_by_name.get(name)) {
+        match self
+            .ids_by_name
+            .get(&full_name)
+            .or_else(|| self.ids_by_name.get(name))
+        {
             Some(&id) => Ok(id),
-            None => Ok(self.types.push(Type::plain(TypeKind::ForwardRef(full_name)))),
+            None => Ok(self
+                .types
+                .push(Type::plain(TypeKind::ForwardRef(full_name)))),
         }
     }
 
@@ -116,10 +134,16 @@ impl Parser {
     fn qualify_name(&mut self, name: &str, namespace: &str) -> Result<String, String> {
         self.names_bytes += name.len() + namespace.len();
         if self.names_bytes > NAMES_BYTES_MAX {
-            return Err(format!("its full names have more than {NAMES_BYTES_MAX} bytes"));
+            return Err(format!(
+                "its full names have more than {NAMES_BYTES_MAX} bytes"
+            ));
         }
         let is_full = namespace.is_empty() || name.contains('.');
-        Ok(if is_full { name.to_owned() } else { format!("{namespace}.{name}") })
+        Ok(if is_full {
+            name.to_owned()
+        } else {
+            format!("{namespace}.{name}")
+        })
     }
 
     /// Parses the name or an alias of an Avro type into a full name. `namespace` applies unless the name has a dot.
@@ -137,11 +161,16 @@ impl Parser {
     fn parse_object_type(&mut self, object: &Object, namespace: &str) -> Result<TypeId, String> {
         let type_name =
             string_property(object, "type").ok_or("a type needs \"type\" with a string")?;
-        let required =
-            |key| object.get(key).ok_or_else(|| format!("the {type_name} needs \"{key}\""));
+        let required = |key| {
+            object
+                .get(key)
+                .ok_or_else(|| format!("the {type_name} needs \"{key}\""))
+        };
         let is_named = matches!(type_name, "record" | "error" | "enum" | "fixed");
         let named = if is_named {
-            Some(Box::new(self.parse_type_name(object, type_name, namespace)?))
+            Some(Box::new(
+                self.parse_type_name(object, type_name, namespace)?,
+            ))
         } else {
             None
         };
@@ -168,7 +197,9 @@ impl Parser {
         }
 
         // Java cannot copy such a number, so no Java client could read the schema.
-        let too_large = properties.iter().find(|(_, value)| value.is_u64() && !value.is_i64());
+        let too_large = properties
+            .iter()
+            .find(|(_, value)| value.is_u64() && !value.is_i64());
         if kind.is_composite()
             && let Some((key, _)) = too_large
         {
@@ -179,7 +210,12 @@ impl Parser {
         }
 
         let logical = LogicalType::from_properties(&kind, &properties);
-        let id = self.types.push(Type { kind, named, properties, logical });
+        let id = self.types.push(Type {
+            kind,
+            named,
+            properties,
+            logical,
+        });
         if is_named { self.define(id) } else { Ok(id) }
     }
 
@@ -192,17 +228,26 @@ impl Parser {
     ) -> Result<TypeName, String> {
         let declared_name = string_property(object, "name")
             .ok_or_else(|| format!("the {type_name} needs a \"name\""))?;
-        let name = self
-            .parse_name(declared_name, string_property(object, "namespace").unwrap_or(namespace))?;
+        let name = self.parse_name(
+            declared_name,
+            string_property(object, "namespace").unwrap_or(namespace),
+        )?;
         name.0.split('.').try_for_each(check_identifier)?;
         if TypeKind::primitive_from_name(&name.0).is_some() {
-            return Err(format!("the {type_name} has the name of the primitive type {}", name.0));
+            return Err(format!(
+                "the {type_name} has the name of the primitive type {}",
+                name.0
+            ));
         }
         let names = parse_aliases(object)?
             .into_iter()
             .map(|alias| self.parse_name(alias, name.namespace()));
         let aliases = distinct(names.collect::<Result<_, _>>()?);
-        Ok(TypeName { name, doc: string_property(object, "doc").map(str::to_owned), aliases })
+        Ok(TypeName {
+            name,
+            doc: string_property(object, "doc").map(str::to_owned),
+            aliases,
+        })
     }
 
     /// Registers the name of the type `id`, and returns the id of its first definition. A second definition must equal the first.
@@ -212,7 +257,10 @@ impl Parser {
         if first == id || has_same_body(&self.types, first, id) {
             return Ok(first);
         }
-        Err(format!("the type {} has two different definitions", excerpt(name)))
+        Err(format!(
+            "the type {} has two different definitions",
+            excerpt(name)
+        ))
     }
 
     /// Parses the fields of the record `name`.
@@ -239,9 +287,17 @@ impl Parser {
 
         let positions =
             index_by_name(fields.iter().map(|field| &field.name)).map_err(|duplicate| {
-                format!("the record {} has the field {duplicate} twice", excerpt(&name.0))
+                format!(
+                    "the record {} has the field {duplicate} twice",
+                    excerpt(&name.0)
+                )
             })?;
-        Ok(TypeKind::Record(Box::new(Record { is_error, first_nested_type, fields, positions })))
+        Ok(TypeKind::Record(Box::new(Record {
+            is_error,
+            first_nested_type,
+            fields,
+            positions,
+        })))
     }
 
     /// Parses one field of an Avro record, and checks that its default fits its type. `namespace` is the record's.
@@ -253,8 +309,9 @@ impl Parser {
     ) -> Result<Field, String> {
         check_identifier(name)?;
         let id = self.parse_type(object.get("type").ok_or("it needs a \"type\"")?, namespace)?;
-        let order =
-            object.get("order").map(|order| order.as_str().unwrap_or("").to_ascii_lowercase());
+        let order = object
+            .get("order")
+            .map(|order| order.as_str().unwrap_or("").to_ascii_lowercase());
         let order = match order.as_deref() {
             None | Some("ascending") => None,
             Some("descending") => Some("descending"),
@@ -270,7 +327,10 @@ impl Parser {
                 .get("default")
                 .map(|default| defaults::parse_default(self.types.kind(id), default)),
             order,
-            aliases: distinct(parse_aliases(object)?).into_iter().map(str::to_owned).collect(),
+            aliases: distinct(parse_aliases(object)?)
+                .into_iter()
+                .map(str::to_owned)
+                .collect(),
             properties: custom_properties(object, &FIELD_KEYS),
         };
         // `None`: the enclosing record is still being parsed, and has no id yet.
@@ -301,14 +361,23 @@ fn parse_enum(object: &Object) -> Result<TypeKind, String> {
         .map_err(|duplicate| format!("it has the symbol {duplicate} twice"))?;
     let default = string_property(object, "default");
     if let Some(unknown) = default.filter(|symbol| !positions.contains_key(*symbol)) {
-        return Err(format!("the default {} is none of its symbols", excerpt(unknown)));
+        return Err(format!(
+            "the default {} is none of its symbols",
+            excerpt(unknown)
+        ));
     }
-    Ok(TypeKind::Enum(Box::new(Enum { symbols, positions, default: default.map(str::to_owned) })))
+    Ok(TypeKind::Enum(Box::new(Enum {
+        symbols,
+        positions,
+        default: default.map(str::to_owned),
+    })))
 }
 
 fn parse_fixed(object: &Object) -> Result<TypeKind, String> {
-    let size =
-        object.get("size").and_then(Value::as_u64).and_then(|size| usize::try_from(size).ok());
+    let size = object
+        .get("size")
+        .and_then(Value::as_u64)
+        .and_then(|size| usize::try_from(size).ok());
     let size = size.filter(|size| *size <= FIXED_BYTES_MAX);
     size.map(TypeKind::Fixed)
         .ok_or_else(|| format!("it needs a \"size\" from 0 to {FIXED_BYTES_MAX}"))
@@ -336,7 +405,10 @@ fn has_same_body(types: &Types, one: TypeId, other: TypeId) -> bool {
             }
             (TypeKind::Record(a), TypeKind::Record(b)) => {
                 a.fields.len() == b.fields.len()
-                    && a.fields.iter().zip(&b.fields).all(|(a, b)| is_same_field(a, b))
+                    && a.fields
+                        .iter()
+                        .zip(&b.fields)
+                        .all(|(a, b)| is_same_field(a, b))
             }
             (TypeKind::Enum(a), TypeKind::Enum(b)) => a.symbols == b.symbols,
             (TypeKind::Fixed(a), TypeKind::Fixed(b)) => a == b,
@@ -360,15 +432,23 @@ fn string_property<'a>(object: &'a Object, key: &str) -> Option<&'a str> {
 }
 
 fn parse_aliases(object: &Object) -> Result<Vec<&str>, String> {
-    let Some(json) = object.get("aliases") else { return Ok(Vec::new()) };
-    let list = json.as_array().and_then(|aliases| aliases.iter().map(Value::as_str).collect());
+    let Some(json) = object.get("aliases") else {
+        return Ok(Vec::new());
+    };
+    let list = json
+        .as_array()
+        .and_then(|aliases| aliases.iter().map(Value::as_str).collect());
     list.ok_or_else(|| "\"aliases\" must be an array of strings".to_owned())
 }
 
 /// The entries of `object` whose keys are not `reserved`, which are its custom properties.
 fn custom_properties(object: &Object, reserved: &[&str]) -> Object {
-    let custom = object.iter().filter(|(key, _)| !reserved.contains(&key.as_str()));
-    custom.map(|(key, value)| (key.clone(), value.clone())).collect()
+    let custom = object
+        .iter()
+        .filter(|(key, _)| !reserved.contains(&key.as_str()));
+    custom
+        .map(|(key, value)| (key.clone(), value.clone()))
+        .collect()
 }
 
 fn distinct<T: Clone + Eq + std::hash::Hash>(mut list: Vec<T>) -> Vec<T> {

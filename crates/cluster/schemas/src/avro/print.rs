@@ -11,9 +11,17 @@ use crate::values::{is_within_depth, too_deep_message};
 
 /// Prints the type `root` as JSON. The types before position `first_local_type` are imported, so only their names appear.
 pub(super) fn print(types: &Types, root: TypeId, first_local_type: usize) -> Result<Value, String> {
-    let printed =
-        Printer { types, first_local_type, defined: HashSet::new() }.print_type(root, "", 0)?;
-    if is_within_depth(&printed, DEPTH_MAX) { Ok(printed) } else { Err(too_deep_message()) }
+    let printed = Printer {
+        types,
+        first_local_type,
+        defined: HashSet::new(),
+    }
+    .print_type(root, "", 0)?;
+    if is_within_depth(&printed, DEPTH_MAX) {
+        Ok(printed)
+    } else {
+        Err(too_deep_message())
+    }
 }
 
 struct Printer<'a> {
@@ -33,9 +41,20 @@ impl Printer<'_> {
         let mut out = Map::new();
         let mut put = |key: &str, value: Value| _ = out.insert(key.to_owned(), value);
         let is_error = matches!(&ty.kind, TypeKind::Record(record) if record.is_error);
-        put("type", if is_error { "error" } else { ty.kind.type_name() }.into());
+        put(
+            "type",
+            if is_error {
+                "error"
+            } else {
+                ty.kind.type_name()
+            }
+            .into(),
+        );
 
-        let type_namespace = ty.named.as_ref().map_or(namespace, |named| named.name.namespace());
+        let type_namespace = ty
+            .named
+            .as_ref()
+            .map_or(namespace, |named| named.name.namespace());
         if let Some(named) = &ty.named {
             if id.0 < self.first_local_type || !self.defined.insert(id) {
                 return Ok(relative_name(&named.name, namespace).into());
@@ -44,7 +63,10 @@ impl Printer<'_> {
             if type_namespace != namespace {
                 put("namespace", type_namespace.into());
             }
-            named.doc.iter().for_each(|doc| put("doc", doc.as_str().into()));
+            named
+                .doc
+                .iter()
+                .for_each(|doc| put("doc", doc.as_str().into()));
         }
 
         match &ty.kind {
@@ -65,14 +87,19 @@ impl Printer<'_> {
             }
             TypeKind::Enum(definition) => {
                 put("symbols", definition.symbols.as_slice().into());
-                definition.default.iter().for_each(|symbol| put("default", symbol.as_str().into()));
+                definition
+                    .default
+                    .iter()
+                    .for_each(|symbol| put("default", symbol.as_str().into()));
             }
             TypeKind::Fixed(size) => put("size", (*size).into()),
             _ if ty.properties.is_empty() => return Ok(ty.kind.type_name().into()),
             _ => {}
         }
 
-        ty.properties.iter().for_each(|(key, value)| put(key, value.clone()));
+        ty.properties
+            .iter()
+            .for_each(|(key, value)| put(key, value.clone()));
         if let Some(named) = ty.named.as_ref().filter(|named| !named.aliases.is_empty()) {
             // Java drops the dot of an alias without a namespace, which then parses to another name.
             let alias = |name: &Name| match name.namespace() {
@@ -93,15 +120,24 @@ impl Printer<'_> {
     ) -> Result<Value, String> {
         let attributes = [
             ("name", Some(field.name.as_str().into())),
-            ("type", Some(self.print_type(field.type_id, namespace, depth)?)),
+            (
+                "type",
+                Some(self.print_type(field.type_id, namespace, depth)?),
+            ),
             ("doc", field.doc.as_deref().map(Value::from)),
             ("default", field.default.clone()),
             ("order", field.order.map(Value::from)),
-            ("aliases", (!field.aliases.is_empty()).then(|| field.aliases.as_slice().into())),
+            (
+                "aliases",
+                (!field.aliases.is_empty()).then(|| field.aliases.as_slice().into()),
+            ),
         ];
-        let attributes =
-            attributes.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?)));
-        Ok(Value::Object(attributes.chain(field.properties.clone()).collect()))
+        let attributes = attributes
+            .into_iter()
+            .filter_map(|(key, value)| Some((key.to_owned(), value?)));
+        Ok(Value::Object(
+            attributes.chain(field.properties.clone()).collect(),
+        ))
     }
 }
 
@@ -109,7 +145,11 @@ impl Printer<'_> {
 fn relative_name<'a>(name: &'a Name, namespace: &str) -> &'a str {
     let is_keyword = TypeKind::primitive_from_name(name.simple_name()).is_some()
         || ["record", "enum", "array", "map", "union", "fixed"].contains(&name.simple_name());
-    if name.namespace() == namespace && !is_keyword { name.simple_name() } else { &name.0 }
+    if name.namespace() == namespace && !is_keyword {
+        name.simple_name()
+    } else {
+        &name.0
+    }
 }
 
 /// Sorts the properties, the aliases and the keys within defaults of a printed schema.
@@ -123,8 +163,12 @@ pub(super) fn normalize(schema: &mut Value) {
 /// Normalizes a printed Avro type or field, recursively. The `reserved` keys come first in their order, and then the custom properties by name.
 fn normalize_object(json: &mut Value, reserved: &[&str]) {
     let Value::Object(object) = json else { return };
-    let rank =
-        |key: &str| reserved.iter().position(|other| *other == key).unwrap_or(reserved.len());
+    let rank = |key: &str| {
+        reserved
+            .iter()
+            .position(|other| *other == key)
+            .unwrap_or(reserved.len())
+    };
     let mut entries = Vec::from_iter(std::mem::take(object));
     entries.sort_by(|a, b| (rank(&a.0), &a.0).cmp(&(rank(&b.0), &b.0)));
     for (key, value) in &mut entries {
@@ -132,7 +176,9 @@ fn normalize_object(json: &mut Value, reserved: &[&str]) {
             (key, value) if !reserved.contains(&key) => value.sort_all_objects(),
             ("type" | "items" | "values", value) => normalize(value),
             ("fields", Value::Array(fields)) => {
-                fields.iter_mut().for_each(|field| normalize_object(field, &FIELD_KEYS));
+                fields
+                    .iter_mut()
+                    .for_each(|field| normalize_object(field, &FIELD_KEYS));
             }
             ("aliases", Value::Array(names)) => names.sort_by(|a, b| a.as_str().cmp(&b.as_str())),
             (_, value) => value.sort_all_objects(),

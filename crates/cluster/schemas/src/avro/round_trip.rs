@@ -9,7 +9,10 @@ struct Rng(u64);
 
 impl Rng {
     fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        self.0 = self
+            .0
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1);
         self.0.rotate_left(29) ^ self.0 >> 17
     }
 
@@ -25,7 +28,10 @@ impl Rng {
         match self.next() % if depth == 0 { 7 } else { 13 } {
             0 | 1 => json!(self.pick(&["null", "boolean", "int", "long", "float", "double"])),
             2 => json!(self.pick(&["string", "bytes"])),
-            3 => logical("long", self.pick(&["timestamp-millis", "local-timestamp-micros"])),
+            3 => logical(
+                "long",
+                self.pick(&["timestamp-millis", "local-timestamp-micros"]),
+            ),
             4 => logical("int", self.pick(&["date", "time-millis"])),
             5 => json!({"type": "enum", "name": name, "symbols": ["OPEN", "NaN"]}),
             6 => {
@@ -58,7 +64,10 @@ impl Rng {
             "enum" => write_long(self.pick(&[0, 1]), out),
             "int" => write_long(self.pick(&[0, -1, last_day, i32::MAX.into()]), out),
             "long" => {
-                write_long(self.pick(&[0, -1, (last_day + 1) * 86_400_000 - 1, i64::MIN]), out);
+                write_long(
+                    self.pick(&[0, -1, (last_day + 1) * 86_400_000 - 1, i64::MIN]),
+                    out,
+                );
             }
             "float" => out.extend(self.pick(&[0.1, 5.0, f32::MAX, f32::NAN]).to_le_bytes()),
             "double" => out.extend(self.pick(&[0.1, 5.0, 5e-324, f64::INFINITY]).to_le_bytes()),
@@ -96,14 +105,18 @@ fn every_value_survives_decoding_and_encoding() {
     for _ in 0..4_000 {
         let json = json!({"type": "array", "items": rng.random_schema(3, &mut 0)});
         // A union with two branches of one type is invalid.
-        let Ok(schema) = Schema::parse(&json.to_string(), &[]) else { continue };
+        let Ok(schema) = Schema::parse(&json.to_string(), &[]) else {
+            continue;
+        };
         unions += usize::from(json["items"].is_array());
         for _ in 0..12 {
             let mut payload = Vec::new();
             rng.write_random_value(&json, &mut payload);
             let text = schema.decode(&payload).unwrap().to_string();
-            let reencoded = schema
-                .encode(&serde_json::from_str(&text).unwrap(), &RoundedNumbers::from_json(&text));
+            let reencoded = schema.encode(
+                &serde_json::from_str(&text).unwrap(),
+                &RoundedNumbers::from_json(&text),
+            );
             assert_eq!(reencoded.as_ref(), Ok(&payload), "{text} with {json}");
         }
     }

@@ -15,8 +15,10 @@ const PRECISION_MAX: u8 = 38;
 impl Table {
     /// The table for a schema: a column for each field of a top-level record, or else the one column `value`.
     pub(super) fn for_schema(types: &Types, root: TypeId) -> Table {
-        let column =
-            |name: &str, id| Column { name: name.to_owned(), kind: column_type(types, id) };
+        let column = |name: &str, id| Column {
+            name: name.to_owned(),
+            kind: column_type(types, id),
+        };
         match &without_null(types, root).kind {
             TypeKind::Record(record) if !record.fields.is_empty() => Table {
                 columns: record
@@ -26,7 +28,10 @@ impl Table {
                     .collect(),
                 fields: record.fields.iter().map(|field| field.type_id).collect(),
             },
-            _ => Table { columns: vec![column("value", root)], fields: Vec::new() },
+            _ => Table {
+                columns: vec![column("value", root)],
+                fields: Vec::new(),
+            },
         }
     }
 
@@ -66,8 +71,12 @@ impl Table {
 
 /// The X of `[null, X]` or `[X]`. Any other type stays as it is.
 fn without_null(types: &Types, id: TypeId) -> &Type {
-    let TypeKind::Union(branches) = types.kind(id) else { return types.get(id) };
-    let mut others = branches.iter().filter(|&&id| !matches!(types.kind(id), TypeKind::Null));
+    let TypeKind::Union(branches) = types.kind(id) else {
+        return types.get(id);
+    };
+    let mut others = branches
+        .iter()
+        .filter(|&&id| !matches!(types.kind(id), TypeKind::Null));
     match (others.next(), others.next()) {
         (Some(&only), None) => types.get(only),
         _ => types.get(id),

@@ -107,7 +107,10 @@ impl Types {
                 TypeKind::Array(id) | TypeKind::Map(id) => redirect(id),
                 TypeKind::Union(branches) => branches.iter_mut().for_each(redirect),
                 TypeKind::Record(record) => {
-                    record.fields.iter_mut().for_each(|field| redirect(&mut field.type_id));
+                    record
+                        .fields
+                        .iter_mut()
+                        .for_each(|field| redirect(&mut field.type_id));
                 }
                 _ => {}
             }
@@ -117,16 +120,25 @@ impl Types {
 
 impl Type {
     pub(super) fn plain(kind: TypeKind) -> Type {
-        Type { kind, named: None, properties: Map::new(), logical: None }
+        Type {
+            kind,
+            named: None,
+            properties: Map::new(),
+            logical: None,
+        }
     }
 
     /// What tells the branches of a union apart.
     pub(super) fn full_name(&self) -> &str {
-        self.named.as_ref().map_or(self.kind.type_name(), |named| &named.name.0)
+        self.named
+            .as_ref()
+            .map_or(self.kind.type_name(), |named| &named.name.0)
     }
 
     pub(super) fn short_name(&self) -> &str {
-        self.named.as_ref().map_or(self.kind.type_name(), |named| named.name.simple_name())
+        self.named
+            .as_ref()
+            .map_or(self.kind.type_name(), |named| named.name.simple_name())
     }
 
     /// For a message, such as `int` or `record shop.Order`.
@@ -180,7 +192,9 @@ impl Name {
 
     /// Empty if the name has no namespace.
     pub(super) fn namespace(&self) -> &str {
-        self.0.rsplit_once('.').map_or("", |(namespace, _)| namespace)
+        self.0
+            .rsplit_once('.')
+            .map_or("", |(namespace, _)| namespace)
     }
 }
 

@@ -7,15 +7,21 @@ pub(super) fn split_fragment(reference: &str) -> (&str, &str) {
 
 /// Splits a URI into its scheme with the host, and its path. The first part is empty for a relative URI.
 fn origin_and_path(address: &str) -> (&str, &str) {
-    let Some((scheme, rest)) = address.split_once(':').filter(|(scheme, _)| !scheme.contains('/'))
+    let Some((scheme, rest)) = address
+        .split_once(':')
+        .filter(|(scheme, _)| !scheme.contains('/'))
     else {
         return ("", address);
     };
     let host_len = rest
         .strip_prefix("//")
         // The 2 is for the slashes before the host.
-        .map_or(0, |authority| 2 + authority.find('/').unwrap_or(authority.len()));
-    address.split_at_checked(scheme.len() + 1 + host_len).unwrap_or((address, ""))
+        .map_or(0, |authority| {
+            2 + authority.find('/').unwrap_or(authority.len())
+        });
+    address
+        .split_at_checked(scheme.len() + 1 + host_len)
+        .unwrap_or((address, ""))
 }
 
 /// Resolves the URI reference `address` against `base`, as in RFC 3986. Neither has a fragment, and the base can be relative.
@@ -32,8 +38,14 @@ pub(super) fn resolve_uri(base: &str, address: &str) -> String {
     let mut segments = Vec::new();
     // A relative path replaces the last segment of the base's path.
     if !address.starts_with('/') {
-        segments
-            .extend(if path.is_empty() && origin.contains("//") { "/" } else { path }.split('/'));
+        segments.extend(
+            if path.is_empty() && origin.contains("//") {
+                "/"
+            } else {
+                path
+            }
+            .split('/'),
+        );
         segments.pop();
     }
 
@@ -49,5 +61,7 @@ pub(super) fn resolve_uri(base: &str, address: &str) -> String {
 
 /// Undoes percent-encoding. A stray `%` stays.
 pub(super) fn percent_decode(fragment: &str) -> String {
-    percent_encoding::percent_decode_str(fragment).decode_utf8_lossy().into_owned()
+    percent_encoding::percent_decode_str(fragment)
+        .decode_utf8_lossy()
+        .into_owned()
 }

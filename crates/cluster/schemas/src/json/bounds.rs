@@ -89,7 +89,11 @@ pub(super) fn compare_constraints(
         && reader.pattern != writer.pattern
         && let Some(reader_value) = &reader.pattern
     {
-        let rule = if writer.pattern.is_some() { "PATTERN_CHANGED" } else { "PATTERN_ADDED" };
+        let rule = if writer.pattern.is_some() {
+            "PATTERN_CHANGED"
+        } else {
+            "PATTERN_ADDED"
+        };
         incompatibilities.add(
             rule,
             "",

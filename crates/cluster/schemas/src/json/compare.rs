@@ -44,19 +44,31 @@ pub(super) struct SchemaPair<'a> {
 impl<'a> SchemaPair<'a> {
     /// The pair for a property or an item.
     pub(super) fn child(self, reader: NodeId, writer: NodeId) -> SchemaPair<'a> {
-        SchemaPair { types: ALL_TYPES, ..self.with_reader(reader).with_writer(writer) }
+        SchemaPair {
+            types: ALL_TYPES,
+            ..self.with_reader(reader).with_writer(writer)
+        }
     }
 
     pub(super) fn with_reader(self, id: NodeId) -> SchemaPair<'a> {
-        SchemaPair { reader: self.reader.node_at(id), ..self }
+        SchemaPair {
+            reader: self.reader.node_at(id),
+            ..self
+        }
     }
 
     pub(super) fn with_writer(self, id: NodeId) -> SchemaPair<'a> {
-        SchemaPair { writer: self.writer.node_at(id), ..self }
+        SchemaPair {
+            writer: self.writer.node_at(id),
+            ..self
+        }
     }
 
     pub(super) fn restrict_to(self, types: TypeSet) -> SchemaPair<'a> {
-        SchemaPair { types: self.types & types, ..self }
+        SchemaPair {
+            types: self.types & types,
+            ..self
+        }
     }
 }
 
@@ -79,7 +91,11 @@ impl Incompatibilities {
 
     /// Adds the incompatibilities of a nested pair, with `path_prefix` before their paths.
     pub(super) fn add_nested(&mut self, path_prefix: &str, inner: Incompatibilities) {
-        for nested in inner.0.into_iter().take(BREAKS_MAX.saturating_sub(self.0.len())) {
+        for nested in inner
+            .0
+            .into_iter()
+            .take(BREAKS_MAX.saturating_sub(self.0.len()))
+        {
             self.0.push(Incompatibility {
                 path: join_path(&excerpt(path_prefix), &nested.path),
                 ..nested
@@ -115,10 +131,23 @@ pub(super) fn find_incompatibilities<'a>(
     if is_same(reader, writer, budget)? {
         return Ok(Vec::new());
     }
-    let validator = Validator { patterns: RegexCache::default(), budget };
-    let mut comparison =
-        Comparison { validator, cache: HashMap::new(), assumed_compatible: Vec::new() };
-    Ok(comparison.compare(SchemaPair { reader, writer, types: ALL_TYPES, depth: 0 })?.0)
+    let validator = Validator {
+        patterns: RegexCache::default(),
+        budget,
+    };
+    let mut comparison = Comparison {
+        validator,
+        cache: HashMap::new(),
+        assumed_compatible: Vec::new(),
+    };
+    Ok(comparison
+        .compare(SchemaPair {
+            reader,
+            writer,
+            types: ALL_TYPES,
+            depth: 0,
+        })?
+        .0)
 }
 
 impl<'a> Comparison<'a> {
@@ -131,7 +160,10 @@ impl<'a> Comparison<'a> {
     /// Results are cached. A pair counts as compatible while it is being compared, which ends the recursion of recursive schemas.
     pub(super) fn compare(&mut self, pair: SchemaPair<'a>) -> Budgeted<Incompatibilities> {
         self.validator.budget.spend(1)?;
-        let pair = SchemaPair { depth: pair.depth + 1, ..pair.restrict_to(pair.writer.types()) };
+        let pair = SchemaPair {
+            depth: pair.depth + 1,
+            ..pair.restrict_to(pair.writer.types())
+        };
         let mut incompatibilities = Incompatibilities::default();
         // The writer allows no value of the JSON types in question, or the reader accepts anything.
         if pair.types == 0 || matches!(pair.reader.kind(), NodeKind::Any) {
@@ -147,7 +179,9 @@ impl<'a> Comparison<'a> {
             return Err(BudgetExceeded);
         }
 
-        self.validator.budget.spend(STEPS_PER_PAIR + pair.reader.cost() + pair.writer.cost())?;
+        self.validator
+            .budget
+            .spend(STEPS_PER_PAIR + pair.reader.cost() + pair.writer.cost())?;
         let earlier_assumptions = self.assumed_compatible.len();
         self.assumed_compatible.push(key);
         self.cache.insert(key, Incompatibilities::default());
@@ -179,9 +213,13 @@ impl<'a> Comparison<'a> {
             (_, NodeKind::Enum(values)) => {
                 self.compare_writer_enum(pair, values, incompatibilities)
             }
-            (_, NodeKind::Union { branches, is_exclusive }) => {
-                self.compare_writer_union(pair, branches, *is_exclusive, incompatibilities)
-            }
+            (
+                _,
+                NodeKind::Union {
+                    branches,
+                    is_exclusive,
+                },
+            ) => self.compare_writer_union(pair, branches, *is_exclusive, incompatibilities),
             (NodeKind::Union { branches, .. }, _) => {
                 self.compare_reader_union(pair, branches, incompatibilities)
             }
@@ -236,7 +274,11 @@ impl<'a> Comparison<'a> {
         let mut closest = Incompatibilities::default();
         let mut closest_is_same_kind = false;
         // An empty `allOf` allows any value, like the schema `true`.
-        for &part in if parts.is_empty() { &[TRUE_SCHEMA] } else { parts } {
+        for &part in if parts.is_empty() {
+            &[TRUE_SCHEMA]
+        } else {
+            parts
+        } {
             let part_result = self.compare(pair.with_writer(part))?;
             if part_result.is_empty() {
                 return Ok(());
@@ -244,8 +286,11 @@ impl<'a> Comparison<'a> {
             let is_same_kind =
                 discriminant(pair.reader.kind()) == discriminant(pair.writer.node_at(part).kind());
             let has_fewer = part_result.0.len() < closest.0.len();
-            let is_closer =
-                if is_same_kind == closest_is_same_kind { has_fewer } else { is_same_kind };
+            let is_closer = if is_same_kind == closest_is_same_kind {
+                has_fewer
+            } else {
+                is_same_kind
+            };
             if closest.is_empty() || is_closer {
                 closest_is_same_kind = is_same_kind;
                 closest = part_result;
@@ -265,12 +310,20 @@ impl<'a> Comparison<'a> {
         incompatibilities: &mut Incompatibilities,
     ) -> Budgeted {
         let (reader_branches, reader_is_one_of) = match pair.reader.kind() {
-            NodeKind::Union { branches, is_exclusive } => (branches.as_slice(), *is_exclusive),
+            NodeKind::Union {
+                branches,
+                is_exclusive,
+            } => (branches.as_slice(), *is_exclusive),
             _ => (&[][..], false),
         };
         if reader_is_one_of && !is_exclusive && reader_branches.len() > 1 && branches.len() > 1 {
             let problem = "the reader has oneOf where the writer has anyOf";
-            incompatibilities.add("COMBINED_TYPE_CHANGED", "", problem, "Use anyOf in the reader");
+            incompatibilities.add(
+                "COMBINED_TYPE_CHANGED",
+                "",
+                problem,
+                "Use anyOf in the reader",
+            );
             return Ok(());
         }
 
@@ -321,12 +374,14 @@ impl<'a> Comparison<'a> {
         }
 
         let mut missing_types = 0;
-        'types: for json_type in
-            (0..TypeSet::BITS).map(|index| 1 << index).filter(|bit| pair.types & bit != 0)
+        'types: for json_type in (0..TypeSet::BITS)
+            .map(|index| 1 << index)
+            .filter(|bit| pair.types & bit != 0)
         {
             let mut first_failure = None;
-            for &branch in
-                branches.iter().filter(|&&id| pair.reader.node_at(id).types() & json_type != 0)
+            for &branch in branches
+                .iter()
+                .filter(|&&id| pair.reader.node_at(id).types() & json_type != 0)
             {
                 let branch_result =
                     self.compare(pair.with_reader(branch).restrict_to(json_type))?;
@@ -345,8 +400,10 @@ impl<'a> Comparison<'a> {
         }
 
         if missing_types != 0 {
-            let problem =
-                format!("no branch of the reader accepts {}", describe_types(missing_types));
+            let problem = format!(
+                "no branch of the reader accepts {}",
+                describe_types(missing_types)
+            );
             incompatibilities.add("TYPE_CHANGED", "", problem, FIX_KEEP_BRANCHES);
         }
         Ok(())
@@ -359,16 +416,26 @@ impl<'a> Comparison<'a> {
         values: &BTreeMap<String, Value>,
         incompatibilities: &mut Incompatibilities,
     ) -> Budgeted {
-        let mut writer_values = values.iter().filter(|(_, value)| type_of(value) & pair.types != 0);
+        let mut writer_values = values
+            .iter()
+            .filter(|(_, value)| type_of(value) & pair.types != 0);
         if let NodeKind::Enum(reader_values) = pair.reader.kind() {
             let missing_values = Vec::from_iter(
-                writer_values.map(|(key, _)| key).filter(|key| !reader_values.contains_key(*key)),
+                writer_values
+                    .map(|(key, _)| key)
+                    .filter(|key| !reader_values.contains_key(*key)),
             );
             let is_subset = reader_values.keys().all(|key| values.contains_key(key));
-            let rule = if is_subset { "ENUM_ARRAY_NARROWED" } else { "ENUM_ARRAY_CHANGED" };
+            let rule = if is_subset {
+                "ENUM_ARRAY_NARROWED"
+            } else {
+                "ENUM_ARRAY_CHANGED"
+            };
             if !missing_values.is_empty() {
-                let problem =
-                    format!("the reader lacks the writer's {}", list_names(missing_values));
+                let problem = format!(
+                    "the reader lacks the writer's {}",
+                    list_names(missing_values)
+                );
                 incompatibilities.add(
                     rule,
                     "",
@@ -379,7 +446,10 @@ impl<'a> Comparison<'a> {
             return Ok(());
         }
         writer_values.try_for_each(|(_, value)| {
-            match self.validator.validate_value(pair.reader, value, pair.depth) {
+            match self
+                .validator
+                .validate_value(pair.reader, value, pair.depth)
+            {
                 Ok(()) => {}
                 Err(Failure::TooMuchWork) => return Err(BudgetExceeded),
                 Err(Failure::Invalid(error) | Failure::Undecidable(error)) => {
@@ -427,7 +497,11 @@ impl<'a> Comparison<'a> {
             }
             (
                 NodeKind::Contains { id, min, max },
-                NodeKind::Contains { id: writer_id, min: writer_min, max: writer_max },
+                NodeKind::Contains {
+                    id: writer_id,
+                    min: writer_min,
+                    max: writer_max,
+                },
             ) if is_same(
                 pair.reader.node_at(*id),
                 pair.writer.node_at(*writer_id),
@@ -464,7 +538,10 @@ impl<'a> Comparison<'a> {
             (NodeKind::If(_), _) => ("KEYWORD_CHANGED", "if, then and else"),
             (NodeKind::Contains { .. }, _) => ("KEYWORD_CHANGED", "\"contains\""),
             (NodeKind::PropertyNames(_), _) => ("KEYWORD_CHANGED", "propertyNames"),
-            _ => ("KEYWORD_CHANGED", "a schema with unevaluatedProperties or unevaluatedItems"),
+            _ => (
+                "KEYWORD_CHANGED",
+                "a schema with unevaluatedProperties or unevaluatedItems",
+            ),
         };
         if !is_same(pair.reader, pair.writer, self.validator.budget)? {
             let problem = format!(

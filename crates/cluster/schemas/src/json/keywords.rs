@@ -19,13 +19,17 @@ use crate::values::as_integer;
 
 fn parse_count(value: &Value) -> Result<u64, ValidationError> {
     let is_huge = value.as_number().is_some_and(is_integer) && value.as_f64() > Some(0.0);
-    let count =
-        as_integer(value).and_then(|number| number.try_into().ok()).or(is_huge.then_some(u64::MAX));
+    let count = as_integer(value)
+        .and_then(|number| number.try_into().ok())
+        .or(is_huge.then_some(u64::MAX));
     count.ok_or_else(|| expected_error("a whole number from 0", value))
 }
 
 fn parse_names(value: &Value) -> Result<BTreeSet<String>, ValidationError> {
-    expect_array(value)?.iter().map(|name| expect_string(name).map(str::to_owned)).collect()
+    expect_array(value)?
+        .iter()
+        .map(|name| expect_string(name).map(str::to_owned))
+        .collect()
 }
 
 fn parse_pattern(text: &str) -> Result<String, ValidationError> {
@@ -38,21 +42,32 @@ fn parse_pattern(text: &str) -> Result<String, ValidationError> {
 /// Reads the keyword `type`, a name or a list of names, as a set of types.
 fn parse_types(value: &Value) -> Result<TypeSet, ValidationError> {
     let parse_name = |value: &Value| {
-        let type_bits = TYPE_NAMES.iter().find(|(name, _)| value == name).map(|&(_, bits)| bits);
+        let type_bits = TYPE_NAMES
+            .iter()
+            .find(|(name, _)| value == name)
+            .map(|&(_, bits)| bits);
         type_bits.ok_or_else(|| {
-            expected_error("object, array, string, number, integer, boolean or null", value)
+            expected_error(
+                "object, array, string, number, integer, boolean or null",
+                value,
+            )
         })
     };
     match value {
-        Value::Array(type_names) if !type_names.is_empty() => {
-            type_names.iter().try_fold(0, |bits, name| Ok(bits | parse_name(name)?))
-        }
+        Value::Array(type_names) if !type_names.is_empty() => type_names
+            .iter()
+            .try_fold(0, |bits, name| Ok(bits | parse_name(name)?)),
         _ => parse_name(value),
     }
 }
 
 fn enum_node(values: &[Value]) -> NodeKind {
-    NodeKind::Enum(values.iter().map(|value| (canonical_text(value), value.clone())).collect())
+    NodeKind::Enum(
+        values
+            .iter()
+            .map(|value| (canonical_text(value), value.clone()))
+            .collect(),
+    )
 }
 
 /// Reads the JSON Schema keywords that hold no subschema, such as `type`, the bounds and `required`. Also checks that annotations such as `title` are strings.
@@ -64,8 +79,11 @@ fn parse_constraints(map: &Object) -> Result<Constraints, ValidationError> {
             Err(expected_error("a number above 0", value))
         }
     };
-    let flag =
-        |value: &Value| value.as_bool().ok_or_else(|| expected_error("true or false", value));
+    let flag = |value: &Value| {
+        value
+            .as_bool()
+            .ok_or_else(|| expected_error("true or false", value))
+    };
     let mut checks = Constraints {
         excluded_types: read_keyword(map, "type", parse_types)?
             .map_or(0, |allowed| ALL_TYPES & !allowed),
@@ -88,11 +106,13 @@ fn parse_constraints(map: &Object) -> Result<Constraints, ValidationError> {
 
     for keyword in ["title", "description", "format"] {
         // Some generators write null for an absent annotation.
-        read_keyword(
-            map,
-            keyword,
-            |value| if value.is_null() { Ok("") } else { expect_string(value) },
-        )?;
+        read_keyword(map, keyword, |value| {
+            if value.is_null() {
+                Ok("")
+            } else {
+                expect_string(value)
+            }
+        })?;
     }
     Ok(checks)
 }
@@ -109,12 +129,16 @@ impl<'a> Parser<'a> {
         self.parse_subschema_map(map, "$defs", scope)?;
         let mut type_keywords = self.parse_type_keywords(map, scope)?;
         let mut parts = self.parse_applicators(map, scope)?;
-        let mut properties =
-            self.parse_subschema(map, "unevaluatedProperties", scope)?.unwrap_or(TRUE_SCHEMA);
-        let mut items =
-            self.parse_subschema(map, "unevaluatedItems", scope)?.unwrap_or(TRUE_SCHEMA);
+        let mut properties = self
+            .parse_subschema(map, "unevaluatedProperties", scope)?
+            .unwrap_or(TRUE_SCHEMA);
+        let mut items = self
+            .parse_subschema(map, "unevaluatedItems", scope)?
+            .unwrap_or(TRUE_SCHEMA);
         for keyword in ["$ref", "$dynamicRef", "$recursiveRef"] {
-            let Some(reference) = read_string_keyword(map, keyword)? else { continue };
+            let Some(reference) = read_string_keyword(map, keyword)? else {
+                continue;
+            };
             let ref_node = NodeKind::Ref(self.add_reference(reference, scope));
             // Up to draft 7, `$ref` hides the keywords beside it.
             if keyword == "$ref" && scope.draft < Draft::Later {
@@ -125,8 +149,16 @@ impl<'a> Parser<'a> {
 
         // Record for which JSON types this subschema evaluates all properties or items.
         for (types, keyword, (unevaluated_keyword, unevaluated_schema)) in [
-            (OBJECT, "additionalProperties", ("unevaluatedProperties", properties)),
-            (ARRAY, additional_items_keyword(map), ("unevaluatedItems", items)),
+            (
+                OBJECT,
+                "additionalProperties",
+                ("unevaluatedProperties", properties),
+            ),
+            (
+                ARRAY,
+                additional_items_keyword(map),
+                ("unevaluatedItems", items),
+            ),
         ] {
             if map.contains_key(keyword)
                 || (map.contains_key(unevaluated_keyword) && unevaluated_schema == TRUE_SCHEMA)
@@ -159,7 +191,11 @@ impl<'a> Parser<'a> {
         };
         Ok(match (properties, items) {
             (TRUE_SCHEMA, TRUE_SCHEMA) => kind,
-            _ => NodeKind::Unevaluated { inner: self.add(kind), properties, items },
+            _ => NodeKind::Unevaluated {
+                inner: self.add(kind),
+                properties,
+                items,
+            },
         })
     }
 
@@ -187,19 +223,29 @@ impl<'a> Parser<'a> {
                 .map_err(|error| error.in_field(text).in_field("patternProperties"))?;
         }
 
-        type_keywords.additional_properties =
-            self.parse_subschema(map, "additionalProperties", scope)?.unwrap_or(TRUE_SCHEMA);
+        type_keywords.additional_properties = self
+            .parse_subschema(map, "additionalProperties", scope)?
+            .unwrap_or(TRUE_SCHEMA);
         let rest_items_keyword = additional_items_keyword(map);
-        let tuple_keyword = if rest_items_keyword == "items" { "prefixItems" } else { "items" };
-        type_keywords.prefix_items =
-            self.parse_subschema_list(map, tuple_keyword, scope)?.unwrap_or_default();
-        type_keywords.items =
-            self.parse_subschema(map, rest_items_keyword, scope)?.unwrap_or(TRUE_SCHEMA);
+        let tuple_keyword = if rest_items_keyword == "items" {
+            "prefixItems"
+        } else {
+            "items"
+        };
+        type_keywords.prefix_items = self
+            .parse_subschema_list(map, tuple_keyword, scope)?
+            .unwrap_or_default();
+        type_keywords.items = self
+            .parse_subschema(map, rest_items_keyword, scope)?
+            .unwrap_or(TRUE_SCHEMA);
         type_keywords.dependent_schemas =
             self.parse_subschema_map(map, "dependentSchemas", scope)?;
 
         for keyword in ["dependencies", "dependentRequired"] {
-            for (name, value) in read_keyword(map, keyword, expect_object)?.into_iter().flatten() {
+            for (name, value) in read_keyword(map, keyword, expect_object)?
+                .into_iter()
+                .flatten()
+            {
                 let locate = |error: ValidationError| error.in_field(name).in_field(keyword);
                 if value.is_array() || keyword == "dependentRequired" {
                     type_keywords
@@ -217,7 +263,9 @@ impl<'a> Parser<'a> {
                     .dependent_schemas
                     .get(name)
                     .map(|&first| self.add(NodeKind::AllOf(vec![first, id])));
-                type_keywords.dependent_schemas.insert(name.clone(), combined.unwrap_or(id));
+                type_keywords
+                    .dependent_schemas
+                    .insert(name.clone(), combined.unwrap_or(id));
             }
         }
         Ok(type_keywords)
@@ -231,17 +279,30 @@ impl<'a> Parser<'a> {
     ) -> Result<Vec<NodeKind>, ValidationError> {
         let mut parts = Vec::new();
         parts.extend(read_keyword(map, "enum", expect_array)?.map(|values| enum_node(values)));
-        parts.extend(map.get("const").map(|value| enum_node(std::slice::from_ref(value))));
-        parts.extend(self.parse_subschema_list(map, "allOf", scope)?.map(NodeKind::AllOf));
+        parts.extend(
+            map.get("const")
+                .map(|value| enum_node(std::slice::from_ref(value))),
+        );
+        parts.extend(
+            self.parse_subschema_list(map, "allOf", scope)?
+                .map(NodeKind::AllOf),
+        );
         for (keyword, is_exclusive) in [("anyOf", false), ("oneOf", true)] {
             let branches = self.parse_subschema_list(map, keyword, scope)?;
-            parts.extend(branches.map(|branches| NodeKind::Union { branches, is_exclusive }));
+            parts.extend(branches.map(|branches| NodeKind::Union {
+                branches,
+                is_exclusive,
+            }));
         }
 
         parts.extend(self.parse_subschema(map, "not", scope)?.map(NodeKind::Not));
         // An absent `then` or `else` allows any value.
-        let then = self.parse_subschema(map, "then", scope)?.unwrap_or(TRUE_SCHEMA);
-        let otherwise = self.parse_subschema(map, "else", scope)?.unwrap_or(TRUE_SCHEMA);
+        let then = self
+            .parse_subschema(map, "then", scope)?
+            .unwrap_or(TRUE_SCHEMA);
+        let otherwise = self
+            .parse_subschema(map, "else", scope)?
+            .unwrap_or(TRUE_SCHEMA);
         parts.extend(
             self.parse_subschema(map, "if", scope)?
                 .map(|condition| NodeKind::If([condition, then, otherwise])),
@@ -249,13 +310,13 @@ impl<'a> Parser<'a> {
 
         let min = read_keyword(map, "minContains", parse_count)?.unwrap_or(1);
         let max = read_keyword(map, "maxContains", parse_count)?.unwrap_or(u64::MAX);
-        parts.extend(self.parse_subschema(map, "contains", scope)?.map(|id| NodeKind::Contains {
-            id,
-            min,
-            max,
-        }));
         parts.extend(
-            self.parse_subschema(map, "propertyNames", scope)?.map(NodeKind::PropertyNames),
+            self.parse_subschema(map, "contains", scope)?
+                .map(|id| NodeKind::Contains { id, min, max }),
+        );
+        parts.extend(
+            self.parse_subschema(map, "propertyNames", scope)?
+                .map(NodeKind::PropertyNames),
         );
         Ok(parts)
     }
@@ -280,7 +341,10 @@ impl<'a> Parser<'a> {
         read_keyword(map, keyword, |value| {
             let mut ids = Vec::new();
             for (index, item) in expect_array(value)?.iter().enumerate() {
-                ids.push(self.parse_schema(item, scope).map_err(|error| error.in_item(index))?);
+                ids.push(
+                    self.parse_schema(item, scope)
+                        .map_err(|error| error.in_item(index))?,
+                );
             }
             Ok(ids)
         })
@@ -294,7 +358,10 @@ impl<'a> Parser<'a> {
         scope: &Scope<'a>,
     ) -> Result<BTreeMap<String, NodeId>, ValidationError> {
         let mut ids = BTreeMap::new();
-        for (name, value) in read_keyword(map, keyword, expect_object)?.into_iter().flatten() {
+        for (name, value) in read_keyword(map, keyword, expect_object)?
+            .into_iter()
+            .flatten()
+        {
             let id = self
                 .parse_schema(value, scope)
                 .map_err(|error| error.in_field(name).in_field(keyword))?;
@@ -306,5 +373,9 @@ impl<'a> Parser<'a> {
 
 /// The keyword for the items after a tuple. Before draft 2020-12, `items` holds the tuple itself.
 fn additional_items_keyword(map: &Object) -> &'static str {
-    if map.get("items").is_some_and(Value::is_array) { "additionalItems" } else { "items" }
+    if map.get("items").is_some_and(Value::is_array) {
+        "additionalItems"
+    } else {
+        "items"
+    }
 }

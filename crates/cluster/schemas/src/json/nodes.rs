@@ -130,7 +130,13 @@ pub(super) struct Node {
 
 impl Node {
     pub(super) fn new(id: NodeId, kind: NodeKind) -> Node {
-        Node { kind, has_default: false, types: ALL_TYPES, target: id, cost: 0 }
+        Node {
+            kind,
+            has_default: false,
+            types: ALL_TYPES,
+            target: id,
+            cost: 0,
+        }
     }
 }
 
@@ -142,8 +148,12 @@ impl NodeKind {
             NodeKind::Enum(values) => values.keys().map(steps).sum(),
             NodeKind::AllOf(ids) | NodeKind::Union { branches: ids, .. } => ids.len(),
             NodeKind::TypeKeywords(keywords) => {
-                let Constraints { required, dependent_required: needs, pattern, .. } =
-                    &keywords.constraints;
+                let Constraints {
+                    required,
+                    dependent_required: needs,
+                    pattern,
+                    ..
+                } = &keywords.constraints;
                 let property_names = [
                     &keywords.properties,
                     &keywords.pattern_properties,
@@ -182,7 +192,10 @@ pub(super) struct Nodes(pub(super) Vec<Node>);
 
 impl Nodes {
     pub(super) fn node(&self, id: NodeId) -> NodeRef<'_> {
-        NodeRef { nodes: self, node: &self.0[id] }
+        NodeRef {
+            nodes: self,
+            node: &self.0[id],
+        }
     }
 
     /// Computes the accepted JSON types, the cost and the `$ref` target of each node. It goes in topological order, so that each node comes after the subschemas that apply to the same value. Fails if those form a cycle.

@@ -20,12 +20,24 @@ pub(super) struct Bound {
 
 const fn upper_bound(keyword: &'static str, types: TypeSet, rules: [&'static str; 2]) -> Bound {
     let [rule_if_added, rule_if_tightened] = rules;
-    Bound { keyword, types, valid_side: Ordering::Less, rule_if_added, rule_if_tightened }
+    Bound {
+        keyword,
+        types,
+        valid_side: Ordering::Less,
+        rule_if_added,
+        rule_if_tightened,
+    }
 }
 
 const fn lower_bound(keyword: &'static str, types: TypeSet, rules: [&'static str; 2]) -> Bound {
     let [rule_if_added, rule_if_tightened] = rules;
-    Bound { keyword, types, valid_side: Ordering::Greater, rule_if_added, rule_if_tightened }
+    Bound {
+        keyword,
+        types,
+        valid_side: Ordering::Greater,
+        rule_if_added,
+        rule_if_tightened,
+    }
 }
 
 /// All keywords that bound a number or a size. The exclusive form of a bound is two entries after it.
@@ -42,12 +54,36 @@ pub(super) const BOUNDS: [Bound; 10] = [
         NUMBER,
         ["EXCLUSIVE_MINIMUM_ADDED", "EXCLUSIVE_MINIMUM_INCREASED"],
     ),
-    upper_bound("maxLength", STRING, ["MAX_LENGTH_ADDED", "MAX_LENGTH_DECREASED"]),
-    lower_bound("minLength", STRING, ["MIN_LENGTH_ADDED", "MIN_LENGTH_INCREASED"]),
-    upper_bound("maxItems", ARRAY, ["MAX_ITEMS_ADDED", "MAX_ITEMS_DECREASED"]),
-    lower_bound("minItems", ARRAY, ["MIN_ITEMS_ADDED", "MIN_ITEMS_INCREASED"]),
-    upper_bound("maxProperties", OBJECT, ["MAX_PROPERTIES_ADDED", "MAX_PROPERTIES_DECREASED"]),
-    lower_bound("minProperties", OBJECT, ["MIN_PROPERTIES_ADDED", "MIN_PROPERTIES_INCREASED"]),
+    upper_bound(
+        "maxLength",
+        STRING,
+        ["MAX_LENGTH_ADDED", "MAX_LENGTH_DECREASED"],
+    ),
+    lower_bound(
+        "minLength",
+        STRING,
+        ["MIN_LENGTH_ADDED", "MIN_LENGTH_INCREASED"],
+    ),
+    upper_bound(
+        "maxItems",
+        ARRAY,
+        ["MAX_ITEMS_ADDED", "MAX_ITEMS_DECREASED"],
+    ),
+    lower_bound(
+        "minItems",
+        ARRAY,
+        ["MIN_ITEMS_ADDED", "MIN_ITEMS_INCREASED"],
+    ),
+    upper_bound(
+        "maxProperties",
+        OBJECT,
+        ["MAX_PROPERTIES_ADDED", "MAX_PROPERTIES_DECREASED"],
+    ),
+    lower_bound(
+        "minProperties",
+        OBJECT,
+        ["MIN_PROPERTIES_ADDED", "MIN_PROPERTIES_INCREASED"],
+    ),
 ];
 
 impl Bound {
@@ -73,7 +109,9 @@ pub(super) fn is_integer(number: &Number) -> bool {
 pub(super) fn compare_numbers(one: &Number, other: &Number) -> Ordering {
     // Large integers can round to the same float.
     let exact = |number: &Number| number.as_i128().unwrap_or(to_f64(number) as i128);
-    let rough = to_f64(one).partial_cmp(&to_f64(other)).unwrap_or(Ordering::Equal);
+    let rough = to_f64(one)
+        .partial_cmp(&to_f64(other))
+        .unwrap_or(Ordering::Equal);
     rough.then_with(|| exact(one).cmp(&exact(other)))
 }
 
@@ -86,7 +124,10 @@ fn decimal_parts(number: &Number) -> Option<(u128, i32)> {
     let (digits, power) = text.split_once('e')?;
     // The text is like `1.25e3`: all but the first digit and the point are the fraction.
     let fraction_digits = i32::try_from(digits.len().saturating_sub(2)).ok()?;
-    Some((digits.replace('.', "").parse().ok()?, power.parse::<i32>().ok()? - fraction_digits))
+    Some((
+        digits.replace('.', "").parse().ok()?,
+        power.parse::<i32>().ok()? - fraction_digits,
+    ))
 }
 
 /// Whether `number` is a multiple of `step`. It works on decimal digits, because as floats 0.3 is no multiple of 0.1.

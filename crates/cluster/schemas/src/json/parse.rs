@@ -71,7 +71,9 @@ pub(super) fn parse(
             .map_err(|error| import_error(import, error.to_string()))?;
     }
 
-    let root = parser.parse_document("", document).map_err(|error| error.to_string())?;
+    let root = parser
+        .parse_document("", document)
+        .map_err(|error| error.to_string())?;
     while let Some((id, reference, scope)) = parser.unresolved_refs.pop() {
         let target = parser.resolve_reference(reference, &scope);
         let target =
@@ -84,7 +86,12 @@ pub(super) fn parse(
     Ok((
         nodes,
         root,
-        parser.dynamic_anchors.into_values().filter(|ids| ids.len() > 1).flatten().collect(),
+        parser
+            .dynamic_anchors
+            .into_values()
+            .filter(|ids| ids.len() > 1)
+            .flatten()
+            .collect(),
     ))
 }
 
@@ -109,7 +116,11 @@ impl<'a> Parser<'a> {
         root: &'a Value,
     ) -> Result<NodeId, ValidationError> {
         let base = resolve_uri("", split_fragment(name).0).into();
-        let scope = Scope { base, root, draft: draft_of(root).unwrap_or(Draft::SixOrSeven) };
+        let scope = Scope {
+            base,
+            root,
+            draft: draft_of(root).unwrap_or(Draft::SixOrSeven),
+        };
         self.scopes_by_uri.insert(scope.base.clone(), scope.clone());
         self.imports.insert(split_fragment(name).0, scope.clone());
         self.parse_schema(root, &scope)
@@ -126,7 +137,12 @@ impl<'a> Parser<'a> {
             Value::Bool(false) => return Ok(FALSE_SCHEMA),
             Value::Object(map) if map.is_empty() => return Ok(TRUE_SCHEMA),
             Value::Object(map) => map,
-            _ => return Err(expected_error("a schema, which is an object or a boolean", value)),
+            _ => {
+                return Err(expected_error(
+                    "a schema, which is an object or a boolean",
+                    value,
+                ));
+            }
         };
         if let Some(&id) = self.ids_by_value.get(&ptr::from_ref(value)) {
             return Ok(id);
@@ -157,11 +173,20 @@ impl<'a> Parser<'a> {
     ) -> Result<Scope<'a>, ValidationError> {
         // This only checks that `$schema` is a string.
         read_string_keyword(map, "$schema")?;
-        let mut scope = Scope { draft: draft_of(value).unwrap_or(outer.draft), ..outer.clone() };
-        let draft4_id =
-            if scope.draft == Draft::Four { read_string_keyword(map, "id")? } else { None };
-        let (address, fragment) =
-            split_fragment(read_string_keyword(map, "$id")?.or(draft4_id).unwrap_or_default());
+        let mut scope = Scope {
+            draft: draft_of(value).unwrap_or(outer.draft),
+            ..outer.clone()
+        };
+        let draft4_id = if scope.draft == Draft::Four {
+            read_string_keyword(map, "id")?
+        } else {
+            None
+        };
+        let (address, fragment) = split_fragment(
+            read_string_keyword(map, "$id")?
+                .or(draft4_id)
+                .unwrap_or_default(),
+        );
 
         // Up to draft 7, `$ref` hides the `$id` beside it. A whole document keeps its `$id`, because others may refer to it by that.
         let is_hidden =
@@ -177,8 +202,13 @@ impl<'a> Parser<'a> {
             read_string_keyword(map, "$anchor")?,
             read_string_keyword(map, "$dynamicAnchor")?,
         ];
-        for anchor in anchors.into_iter().flatten().filter(|anchor| !anchor.is_empty()) {
-            self.anchors.insert((scope.root, percent_decode(anchor)), id);
+        for anchor in anchors
+            .into_iter()
+            .flatten()
+            .filter(|anchor| !anchor.is_empty())
+        {
+            self.anchors
+                .insert((scope.root, percent_decode(anchor)), id);
         }
 
         // Draft 2019-09's `$recursiveAnchor` counts as a dynamic anchor with an empty name.
@@ -217,10 +247,14 @@ impl<'a> Parser<'a> {
         let mut scope = from.clone();
         if !address.is_empty() {
             let absolute_uri = self.resolve_in_scope(from, address)?;
-            let target_scope =
-                self.imports.get(address).or_else(|| self.scopes_by_uri.get(absolute_uri.as_str()));
+            let target_scope = self
+                .imports
+                .get(address)
+                .or_else(|| self.scopes_by_uri.get(absolute_uri.as_str()));
             let problem = "no reference has this name, and the registry fetches nothing";
-            scope = target_scope.ok_or_else(|| ValidationError::at_path("", problem))?.clone();
+            scope = target_scope
+                .ok_or_else(|| ValidationError::at_path("", problem))?
+                .clone();
         }
 
         let fragment = percent_decode(fragment);
@@ -229,13 +263,22 @@ impl<'a> Parser<'a> {
             // The target is new if it is under an unknown keyword, such as `components`.
             return self.parse_schema(scope.root.pointer(&fragment).ok_or_else(not_found)?, &scope);
         }
-        self.anchors.get(&(ptr::from_ref(scope.root), fragment)).copied().ok_or_else(not_found)
+        self.anchors
+            .get(&(ptr::from_ref(scope.root), fragment))
+            .copied()
+            .ok_or_else(not_found)
     }
 }
 
 fn draft_of(schema: &Value) -> Option<Draft> {
     let address = schema.get("$schema")?.as_str()?;
-    let drafts =
-        [("draft-04", Draft::Four), ("draft-0", Draft::SixOrSeven), ("draft/20", Draft::Later)];
-    drafts.iter().find(|(marker, _)| address.contains(marker)).map(|&(_, draft)| draft)
+    let drafts = [
+        ("draft-04", Draft::Four),
+        ("draft-0", Draft::SixOrSeven),
+        ("draft/20", Draft::Later),
+    ];
+    drafts
+        .iter()
+        .find(|(marker, _)| address.contains(marker))
+        .map(|&(_, draft)| draft)
 }

@@ -49,7 +49,9 @@ impl<'a> RegexCache<'a> {
             self.0.insert(pattern, compiled);
         }
 
-        let Some(Some((regex, kib))) = self.0.get(pattern) else { return Ok(None) };
+        let Some(Some((regex, kib))) = self.0.get(pattern) else {
+            return Ok(None);
+        };
         budget.spend(text.len().saturating_mul(*kib))?;
         Ok(Some(regex.is_match(text)))
     }

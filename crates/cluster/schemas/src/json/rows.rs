@@ -26,7 +26,10 @@ impl Table {
     /// The table for a schema: a column for each declared property, and one for all others if the object is open. Any other schema has
     /// the one column `value`.
     pub(super) fn for_schema(root: NodeRef<'_>) -> Table {
-        let column = |name: &str, types| Column { name: name.to_owned(), kind: column_type(types) };
+        let column = |name: &str, types| Column {
+            name: name.to_owned(),
+            kind: column_type(types),
+        };
         let (properties, is_open) = declared_properties(root);
         if properties.is_empty() || root.types() & OBJECT == 0 {
             return Table {
@@ -37,8 +40,11 @@ impl Table {
 
         let mut columns =
             Vec::from_iter(properties.iter().map(|&(name, types)| column(name, types)));
-        let column_indexes: HashMap<_, _> =
-            columns.iter().map(|column| column.name.clone()).zip(0..).collect();
+        let column_indexes: HashMap<_, _> = columns
+            .iter()
+            .map(|column| column.name.clone())
+            .zip(0..)
+            .collect();
         if is_open {
             // The last column collects the undeclared properties. Its name must differ from all declared ones.
             let mut name = "other_properties".to_owned();
@@ -47,7 +53,10 @@ impl Table {
             }
             columns.push(column(&name, OBJECT));
         }
-        Table { columns, column_indexes }
+        Table {
+            columns,
+            column_indexes,
+        }
     }
 
     /// Converts a JSON payload into one cell for each column. Undeclared properties go into the last column as a JSON object, or are an error if the schema is closed. `text` is the JSON that `value` was parsed from, which has all digits of its numbers.
@@ -91,7 +100,7 @@ impl Table {
             (Some(_), Some(last)) => *last = Cell::Text(format!("{{{}}}", undeclared.join(","))),
             (Some(name), None) => {
                 return Err(
-                    ValidationError::at_path("", "the schema has no such property").in_field(name)
+                    ValidationError::at_path("", "the schema has no such property").in_field(name),
                 );
             }
         }
@@ -171,7 +180,9 @@ fn to_cell<'a>(
         // Parsing as a double has lost digits of this number.
         (ColumnType::Long, json)
             if json.is_f64()
-                && !json.as_f64().is_some_and(|double| has_same_digits(double, text().trim())) =>
+                && !json
+                    .as_f64()
+                    .is_some_and(|double| has_same_digits(double, text().trim())) =>
         {
             Err(ValidationError::at_path(
                 "",
@@ -180,11 +191,13 @@ fn to_cell<'a>(
         }
         (ColumnType::Long, json) => {
             let long = as_integer(&json).and_then(|number| number.try_into().ok());
-            long.map(Cell::Long).ok_or_else(|| expected_error("an integer of 64 bits", &json))
+            long.map(Cell::Long)
+                .ok_or_else(|| expected_error("an integer of 64 bits", &json))
         }
-        (ColumnType::Double, json) => {
-            json.as_f64().map(Cell::Double).ok_or_else(|| expected_error("a number", &json))
-        }
+        (ColumnType::Double, json) => json
+            .as_f64()
+            .map(Cell::Double)
+            .ok_or_else(|| expected_error("a number", &json)),
         (_, json) => Ok(Cell::Text(to_json_text(&json, text))),
     }
 }

@@ -54,8 +54,10 @@ impl<'a> Comparison<'a> {
         for (name, &reader_schema) in &reader.properties {
             match writer.properties.get(name) {
                 Some(&writer_schema) => {
-                    incompatibilities
-                        .add_nested(name, self.compare(pair.child(reader_schema, writer_schema))?);
+                    incompatibilities.add_nested(
+                        name,
+                        self.compare(pair.child(reader_schema, writer_schema))?,
+                    );
                 }
                 None => {
                     self.check_added_property(
@@ -68,8 +70,10 @@ impl<'a> Comparison<'a> {
                 }
             }
         }
-        for (name, &writer_schema) in
-            writer.properties.iter().filter(|(name, _)| !reader.properties.contains_key(*name))
+        for (name, &writer_schema) in writer
+            .properties
+            .iter()
+            .filter(|(name, _)| !reader.properties.contains_key(*name))
         {
             self.check_removed_property(pair, name, writer_schema, reader, incompatibilities)?;
         }
@@ -125,7 +129,10 @@ impl<'a> Comparison<'a> {
             }
 
             let (rule, problem) = if reader_rejects_all(pair.with_reader(reader_schema)) {
-                ("PROPERTY_REMOVED_FROM_CLOSED_CONTENT_MODEL", "its object is closed")
+                (
+                    "PROPERTY_REMOVED_FROM_CLOSED_CONTENT_MODEL",
+                    "its object is closed",
+                )
             } else {
                 (
                     "PROPERTY_REMOVED_NOT_COVERED_BY_PARTIALLY_OPEN_CONTENT_MODEL",
@@ -170,7 +177,9 @@ impl<'a> Comparison<'a> {
     }
 
     fn is_match(&mut self, pattern: &'a str, name: &str) -> Budgeted<Option<bool>> {
-        self.validator.patterns.is_match(pattern, name, self.validator.budget)
+        self.validator
+            .patterns
+            .is_match(pattern, name, self.validator.budget)
     }
 
     /// Compares `patternProperties` and `additionalProperties`.
@@ -219,7 +228,10 @@ impl<'a> Comparison<'a> {
             }
         }
 
-        let rules = ["ADDITIONAL_PROPERTIES_REMOVED", "ADDITIONAL_PROPERTIES_NARROWED"];
+        let rules = [
+            "ADDITIONAL_PROPERTIES_REMOVED",
+            "ADDITIONAL_PROPERTIES_NARROWED",
+        ];
         self.compare_additional(
             pair.child(reader.additional_properties, writer.additional_properties),
             rules,
@@ -239,7 +251,11 @@ impl<'a> Comparison<'a> {
     ) -> Budgeted<bool> {
         // The names under the writer's own patterns and `additionalProperties` are unknown, so any of them may match.
         let mut writer_schemas = Vec::from_iter(
-            writer.pattern_properties.values().copied().chain([writer.additional_properties]),
+            writer
+                .pattern_properties
+                .values()
+                .copied()
+                .chain([writer.additional_properties]),
         );
         // A pattern that cannot be evaluated (`None`) may match too.
         for (name, &writer_schema) in &writer.properties {
@@ -298,7 +314,8 @@ impl<'a> Comparison<'a> {
         for (name, &reader_schema) in &reader.dependent_schemas {
             let writer_schema = writer.dependent_schemas.get(name).copied();
             let result = self.compare(
-                pair.child(reader_schema, writer_schema.unwrap_or(TRUE_SCHEMA)).restrict_to(OBJECT),
+                pair.child(reader_schema, writer_schema.unwrap_or(TRUE_SCHEMA))
+                    .restrict_to(OBJECT),
             )?;
             if writer_schema.is_some() {
                 incompatibilities.add_nested("", result);
@@ -323,24 +340,30 @@ impl<'a> Comparison<'a> {
             let item = pair.child(reader.item_schema(index), writer.item_schema(index));
             let path = format!("[{index}]");
             let result = self.compare(item)?;
-            let (rule, side) =
-                match (index < reader.prefix_items.len(), index < writer.prefix_items.len()) {
-                    _ if result.is_empty() => continue,
-                    (true, true) => {
-                        incompatibilities.add_nested(&path, result);
-                        continue;
-                    }
-                    (true, _) if writer.items == TRUE_SCHEMA => {
-                        ("ITEM_ADDED_TO_OPEN_CONTENT_MODEL", "reader")
-                    }
-                    (true, _) => {
-                        ("ITEM_ADDED_NOT_COVERED_BY_PARTIALLY_OPEN_CONTENT_MODEL", "reader")
-                    }
-                    _ if reader_rejects_all(item) => {
-                        ("ITEM_REMOVED_FROM_CLOSED_CONTENT_MODEL", "writer")
-                    }
-                    _ => ("ITEM_REMOVED_NOT_COVERED_BY_PARTIALLY_OPEN_CONTENT_MODEL", "writer"),
-                };
+            let (rule, side) = match (
+                index < reader.prefix_items.len(),
+                index < writer.prefix_items.len(),
+            ) {
+                _ if result.is_empty() => continue,
+                (true, true) => {
+                    incompatibilities.add_nested(&path, result);
+                    continue;
+                }
+                (true, _) if writer.items == TRUE_SCHEMA => {
+                    ("ITEM_ADDED_TO_OPEN_CONTENT_MODEL", "reader")
+                }
+                (true, _) => (
+                    "ITEM_ADDED_NOT_COVERED_BY_PARTIALLY_OPEN_CONTENT_MODEL",
+                    "reader",
+                ),
+                _ if reader_rejects_all(item) => {
+                    ("ITEM_REMOVED_FROM_CLOSED_CONTENT_MODEL", "writer")
+                }
+                _ => (
+                    "ITEM_REMOVED_NOT_COVERED_BY_PARTIALLY_OPEN_CONTENT_MODEL",
+                    "writer",
+                ),
+            };
 
             let problem = format_args!(
                 "only the {side} declares this item, and the writer allows more values for it"
@@ -350,7 +373,10 @@ impl<'a> Comparison<'a> {
 
         let (rules, description) = match length {
             0 => (["TYPE_CHANGED", "SCHEMA_ADDED"], "items"),
-            _ => (["ADDITIONAL_ITEMS_REMOVED", "ADDITIONAL_ITEMS_NARROWED"], "further items"),
+            _ => (
+                ["ADDITIONAL_ITEMS_REMOVED", "ADDITIONAL_ITEMS_NARROWED"],
+                "further items",
+            ),
         };
         self.compare_additional(
             pair.child(reader.items, writer.items),
@@ -373,7 +399,11 @@ fn compare_required(
     writer: &TypeKeywords,
     incompatibilities: &mut Incompatibilities,
 ) {
-    for name in reader.constraints.required.difference(&writer.constraints.required) {
+    for name in reader
+        .constraints
+        .required
+        .difference(&writer.constraints.required)
+    {
         let property = reader.properties.get(name);
         if property.is_some_and(|&id| pair.reader.node_at(id).has_default()) {
             continue;

@@ -52,12 +52,21 @@ fn is_shallow_equal(one: &NodeKind, other: &NodeKind) -> bool {
         }
         (NodeKind::Enum(one), NodeKind::Enum(other)) => one.keys().eq(other.keys()),
         (
-            NodeKind::Union { is_exclusive: one, .. },
-            NodeKind::Union { is_exclusive: other, .. },
+            NodeKind::Union {
+                is_exclusive: one, ..
+            },
+            NodeKind::Union {
+                is_exclusive: other,
+                ..
+            },
         ) => one == other,
         (
             NodeKind::Contains { min, max, .. },
-            NodeKind::Contains { min: other_min, max: other_max, .. },
+            NodeKind::Contains {
+                min: other_min,
+                max: other_max,
+                ..
+            },
         ) => (min, max) == (other_min, other_max),
         _ => std::mem::discriminant(one) == std::mem::discriminant(other),
     }
@@ -75,12 +84,19 @@ fn subschemas(kind: &NodeKind) -> Vec<NodeId> {
         }
         NodeKind::AllOf(ids) | NodeKind::Union { branches: ids, .. } => ids.clone(),
         NodeKind::If(ids) => ids.to_vec(),
-        NodeKind::Unevaluated { inner, properties, items } => vec![*inner, *properties, *items],
+        NodeKind::Unevaluated {
+            inner,
+            properties,
+            items,
+        } => vec![*inner, *properties, *items],
         NodeKind::TypeKeywords(keywords) => {
-            let by_name =
-                [&keywords.properties, &keywords.pattern_properties, &keywords.dependent_schemas]
-                    .into_iter()
-                    .flat_map(BTreeMap::values);
+            let by_name = [
+                &keywords.properties,
+                &keywords.pattern_properties,
+                &keywords.dependent_schemas,
+            ]
+            .into_iter()
+            .flat_map(BTreeMap::values);
             by_name
                 .chain(&keywords.prefix_items)
                 .chain([&keywords.additional_properties, &keywords.items])

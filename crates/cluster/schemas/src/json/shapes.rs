@@ -12,7 +12,10 @@ pub(super) fn read_keyword<'a, T>(
     keyword: &str,
     reader: impl FnOnce(&'a Value) -> Result<T, ValidationError>,
 ) -> Result<Option<T>, ValidationError> {
-    map.get(keyword).map(reader).transpose().map_err(|error| error.in_field(keyword))
+    map.get(keyword)
+        .map(reader)
+        .transpose()
+        .map_err(|error| error.in_field(keyword))
 }
 
 pub(super) fn read_string_keyword<'a>(
@@ -23,17 +26,26 @@ pub(super) fn read_string_keyword<'a>(
 }
 
 pub(super) fn expect_string(value: &Value) -> Result<&str, ValidationError> {
-    value.as_str().ok_or_else(|| expected_error("a string", value))
+    value
+        .as_str()
+        .ok_or_else(|| expected_error("a string", value))
 }
 
 pub(super) fn expect_array(value: &Value) -> Result<&Vec<Value>, ValidationError> {
-    value.as_array().ok_or_else(|| expected_error("an array", value))
+    value
+        .as_array()
+        .ok_or_else(|| expected_error("an array", value))
 }
 
 pub(super) fn expect_object(value: &Value) -> Result<&Object, ValidationError> {
-    value.as_object().ok_or_else(|| expected_error("an object", value))
+    value
+        .as_object()
+        .ok_or_else(|| expected_error("an object", value))
 }
 
 pub(super) fn expect_number(value: &Value) -> Result<Number, ValidationError> {
-    value.as_number().cloned().ok_or_else(|| expected_error("a number", value))
+    value
+        .as_number()
+        .cloned()
+        .ok_or_else(|| expected_error("a number", value))
 }

@@ -34,13 +34,20 @@ pub(super) const TYPE_NAMES: [(&str, TypeSet); 7] = [
 /// Names a set of types for a message, such as `string or null`.
 pub(super) fn describe_types(types: TypeSet) -> String {
     // `number` includes `integer`, so only one of them is named.
-    let types = if types & FRACTION == 0 { types } else { types | NUMBER };
+    let types = if types & FRACTION == 0 {
+        types
+    } else {
+        types | NUMBER
+    };
     let is_named = |bits| types & bits == bits && (bits != INTEGER || types & FRACTION == 0);
     match types {
         0 => "nothing".to_owned(),
         ALL_TYPES => "any type".to_owned(),
         _ => Vec::from_iter(
-            TYPE_NAMES.iter().filter(|&&(_, bits)| is_named(bits)).map(|&(name, _)| name),
+            TYPE_NAMES
+                .iter()
+                .filter(|&&(_, bits)| is_named(bits))
+                .map(|&(name, _)| name),
         )
         .join(" or "),
     }

@@ -56,14 +56,18 @@ fn fail_expected(what: impl Display, value: &Value) -> ValidationResult {
 }
 
 pub(super) fn validate(schema: NodeRef<'_>, value: &Value) -> Result<(), ValidationError> {
-    let mut validator =
-        Validator { patterns: RegexCache::default(), budget: &mut WorkBudget::default() };
-    validator.validate_value(schema, value, 0).map_err(|failure| match failure {
-        Failure::Invalid(error) | Failure::Undecidable(error) => error,
-        Failure::TooMuchWork => {
-            ValidationError::at_path("", "checking it takes too many steps, or goes too deep")
-        }
-    })
+    let mut validator = Validator {
+        patterns: RegexCache::default(),
+        budget: &mut WorkBudget::default(),
+    };
+    validator
+        .validate_value(schema, value, 0)
+        .map_err(|failure| match failure {
+            Failure::Invalid(error) | Failure::Undecidable(error) => error,
+            Failure::TooMuchWork => {
+                ValidationError::at_path("", "checking it takes too many steps, or goes too deep")
+            }
+        })
 }
 
 pub(super) struct Validator<'a> {
@@ -117,9 +121,10 @@ impl<'a> Validator<'a> {
             NodeKind::AllOf(ids) => ids
                 .iter()
                 .try_for_each(|&id| self.validate_node(node.node_at(id), value, evaluated, depth)),
-            NodeKind::Union { branches, is_exclusive } => {
-                self.validate_union(node, branches, *is_exclusive, value, evaluated, depth)
-            }
+            NodeKind::Union {
+                branches,
+                is_exclusive,
+            } => self.validate_union(node, branches, *is_exclusive, value, evaluated, depth),
             NodeKind::Not(id) => {
                 match self.find_mismatch(
                     node.node_at(*id),
@@ -148,10 +153,18 @@ impl<'a> Validator<'a> {
             NodeKind::PropertyNames(id) => {
                 self.validate_property_names(node.node_at(*id), value, depth)
             }
-            NodeKind::Unevaluated { inner, properties, items } => {
+            NodeKind::Unevaluated {
+                inner,
+                properties,
+                items,
+            } => {
                 let mut inner_evaluated = EvaluatedIndexes::new();
                 self.validate_node(node.node_at(*inner), value, &mut inner_evaluated, depth)?;
-                let rest_schema = if value.is_object() { *properties } else { *items };
+                let rest_schema = if value.is_object() {
+                    *properties
+                } else {
+                    *items
+                };
                 if rest_schema != TRUE_SCHEMA {
                     self.validate_unevaluated(
                         node.node_at(rest_schema),
@@ -215,15 +228,15 @@ impl<'a> Validator<'a> {
         }
 
         match (match_count, mismatches.as_slice()) {
-            (2.., _) if is_exclusive => {
-                fail(format!("it fits {match_count} branches of oneOf, and must fit one"))
-            }
+            (2.., _) if is_exclusive => fail(format!(
+                "it fits {match_count} branches of oneOf, and must fit one"
+            )),
             (1.., _) => Ok(()),
             (_, []) => fail_expected(describe_types(node.types()), value),
             (_, [only]) => Err(Failure::Invalid(only.clone())),
-            (_, [first, ..]) => {
-                fail(format!("it fits no branch; in the first of its type, {first}"))
-            }
+            (_, [first, ..]) => fail(format!(
+                "it fits no branch; in the first of its type, {first}"
+            )),
         }
     }
 
@@ -234,7 +247,10 @@ impl<'a> Validator<'a> {
         value: &Value,
     ) -> ValidationResult {
         if constraints.excluded_types & type_of(value) != 0 {
-            return fail_expected(describe_types(ALL_TYPES & !constraints.excluded_types), value);
+            return fail_expected(
+                describe_types(ALL_TYPES & !constraints.excluded_types),
+                value,
+            );
         }
         for (bound, limit) in BOUNDS.iter().zip(&constraints.bounds) {
             let Some(limit) = limit else { continue };
@@ -245,7 +261,10 @@ impl<'a> Validator<'a> {
                 Value::Number(number) => number.clone(),
                 Value::String(text) => {
                     // Counting characters is cheap, so it costs few steps of the work budget.
-                    self.budget.spend(text.len() / 256).map(|()| text.chars().count())?.into()
+                    self.budget
+                        .spend(text.len() / 256)
+                        .map(|()| text.chars().count())?
+                        .into()
                 }
                 Value::Array(items) => items.len().into(),
                 _ => Number::from(value.as_object().map_or(0, Map::len)),
@@ -342,7 +361,8 @@ impl<'a> Validator<'a> {
             }
 
             for id in subschemas {
-                self.validate_value(node.node_at(id), value, depth).map_err(locate)?;
+                self.validate_value(node.node_at(id), value, depth)
+                    .map_err(locate)?;
                 evaluated.push(index);
             }
         }
@@ -388,20 +408,31 @@ impl<'a> Validator<'a> {
         evaluated: &mut EvaluatedIndexes,
         depth: usize,
     ) -> ValidationResult {
-        let Value::Array(items) = value else { return Ok(()) };
+        let Value::Array(items) = value else {
+            return Ok(());
+        };
         let mut match_count = 0;
         for (index, item) in items.iter().enumerate() {
-            if self.find_mismatch(node, item, &mut EvaluatedIndexes::new(), depth)?.is_none() {
+            if self
+                .find_mismatch(node, item, &mut EvaluatedIndexes::new(), depth)?
+                .is_none()
+            {
                 evaluated.push(index);
                 match_count += 1;
             }
         }
 
-        let (side, limit) = if match_count < min { ("least", min) } else { ("most", max) };
+        let (side, limit) = if match_count < min {
+            ("least", min)
+        } else {
+            ("most", max)
+        };
         if (min..=max).contains(&match_count) {
             return Ok(());
         }
-        fail(format!("at {side} {limit} of the items must fit \"contains\", found {match_count}"))
+        fail(format!(
+            "at {side} {limit} of the items must fit \"contains\", found {match_count}"
+        ))
     }
 
     /// Validates `propertyNames`: each property name of an object must match `node`.
@@ -431,17 +462,27 @@ impl<'a> Validator<'a> {
         depth: usize,
     ) -> ValidationResult {
         let done = HashSet::<usize>::from_iter(evaluated.iter().copied());
-        let properties =
-            value.as_object().into_iter().flatten().map(|(name, child)| (Some(name), child));
-        let items = value.as_array().into_iter().flatten().map(|item| (None, item));
-        for (index, (name, child)) in
-            properties.chain(items).enumerate().filter(|(index, _)| !done.contains(index))
+        let properties = value
+            .as_object()
+            .into_iter()
+            .flatten()
+            .map(|(name, child)| (Some(name), child));
+        let items = value
+            .as_array()
+            .into_iter()
+            .flatten()
+            .map(|item| (None, item));
+        for (index, (name, child)) in properties
+            .chain(items)
+            .enumerate()
+            .filter(|(index, _)| !done.contains(index))
         {
             let locate = |error: ValidationError| match name {
                 Some(name) => error.in_field(name),
                 None => error.in_item(index),
             };
-            self.validate_value(node, child, depth).map_err(|failure| failure.map(locate))?;
+            self.validate_value(node, child, depth)
+                .map_err(|failure| failure.map(locate))?;
             evaluated.push(index);
         }
         Ok(())
@@ -454,19 +495,22 @@ impl<'a> Validator<'a> {
 
     fn canonical_text(&mut self, value: &Value) -> ValidationResult<String> {
         let text = canonical_text(value);
-        self.budget.spend(1 + text.len() / if value.is_string() { BYTES_PER_STEP } else { 4 })?;
+        self.budget
+            .spend(1 + text.len() / if value.is_string() { BYTES_PER_STEP } else { 4 })?;
         Ok(text)
     }
 
     /// Whether the regular expression `pattern` matches somewhere in `text`. A pattern that cannot be compiled leaves the validation without a verdict.
     fn is_match(&mut self, pattern: &'a str, text: &str) -> ValidationResult<bool> {
-        self.patterns.is_match(pattern, text, self.budget)?.ok_or_else(|| {
-            let reason =
-                "it is too large, or needs look-around, back-references or Unicode classes";
-            Failure::Undecidable(ValidationError::at_path(
-                "",
-                format!("cannot check the pattern {}: {reason}", excerpt(pattern)),
-            ))
-        })
+        self.patterns
+            .is_match(pattern, text, self.budget)?
+            .ok_or_else(|| {
+                let reason =
+                    "it is too large, or needs look-around, back-references or Unicode classes";
+                Failure::Undecidable(ValidationError::at_path(
+                    "",
+                    format!("cannot check the pattern {}: {reason}", excerpt(pattern)),
+                ))
+            })
     }
 }

@@ -42,7 +42,11 @@ fn sample(number: usize) -> (Format, &'static str, Value) {
             PROTO3,
             json!({"next": {"n": -1}, "m": {"k": "Y"}, "f": [0.5], "a": any, "d": "-1.5s", "v": [{"k": null}]}),
         ),
-        _ => (Format::Protobuf, PROTO2, json!({"g": [{"b": "AQ=="}], "d": 2, "[e]": "A"})),
+        _ => (
+            Format::Protobuf,
+            PROTO2,
+            json!({"g": [{"b": "AQ=="}], "d": 2, "[e]": "A"}),
+        ),
     }
 }
 
@@ -51,27 +55,49 @@ fn tokens(text: &str) -> Vec<&str> {
     let is_word =
         |it: &u8| !it.is_ascii() || it.is_ascii_alphanumeric() || b"_\"./\\-".contains(it);
     let chunks = text.as_bytes().chunk_by(|a, b| is_word(a) && is_word(b));
-    chunks.map(|it| str::from_utf8(it).unwrap()).filter(|it| !it.trim().is_empty()).collect()
+    chunks
+        .map(|it| str::from_utf8(it).unwrap())
+        .filter(|it| !it.trim().is_empty())
+        .collect()
 }
 
 fn check_schema(format: Format, text: &str, payload: &[u8]) {
-    let Ok(schema) = Schema::parse(format, text, &[]) else { return };
-    for text in [schema.text(), schema.normalized()].into_iter().chain(schema.descriptor_base64()) {
+    let Ok(schema) = Schema::parse(format, text, &[]) else {
+        return;
+    };
+    for text in [schema.text(), schema.normalized()]
+        .into_iter()
+        .chain(schema.descriptor_base64())
+    {
         let again = Schema::parse(format, &text, &[]).unwrap_or_else(|why| panic!("{why}: {text}"));
-        assert_eq!(String::from_utf8(again.identity()), String::from_utf8(schema.identity()));
+        assert_eq!(
+            String::from_utf8(again.identity()),
+            String::from_utf8(schema.identity())
+        );
     }
     // A field whose alias names its neighbour is the one thing that Avro cannot read from itself.
-    let breaks = schema.incompatibilities(&schema, &mut WorkBudget::default()).unwrap();
-    assert!(breaks.iter().all(|it| it.rule == "AMBIGUOUS_FIELD_ALIAS"), "{breaks:?}: {text}");
+    let breaks = schema
+        .incompatibilities(&schema, &mut WorkBudget::default())
+        .unwrap();
+    assert!(
+        breaks.iter().all(|it| it.rule == "AMBIGUOUS_FIELD_ALIAS"),
+        "{breaks:?}: {text}"
+    );
     check_payload(&schema, payload);
 }
 
 fn check_payload(schema: &Schema, payload: &[u8]) {
     if let Ok(row) = schema.decode_row(payload) {
-        assert_eq!(row.len(), schema.columns(schema.table_index(payload).unwrap()).len());
+        assert_eq!(
+            row.len(),
+            schema.columns(schema.table_index(payload).unwrap()).len()
+        );
     }
     // The encoder is stricter than the decoder, for example about required fields.
-    if let Ok(again) = schema.decode(payload).and_then(|it| schema.encode(&it, None)) {
+    if let Ok(again) = schema
+        .decode(payload)
+        .and_then(|it| schema.encode(&it, None))
+    {
         schema.decode(&again).unwrap();
     }
 }
@@ -149,8 +175,14 @@ fn a_small_payload_cannot_repeat_long_names_or_many_defaults() {
     let check = |format, text: &str, modest: &[u8], greedy: &[u8]| {
         let schema = Schema::parse(format, text, &[]).unwrap();
         schema.decode(modest).unwrap();
-        for misfit in [schema.decode(greedy).unwrap_err(), schema.decode_row(greedy).unwrap_err()] {
-            assert!(misfit.problem.starts_with("it decodes to more than"), "{misfit}");
+        for misfit in [
+            schema.decode(greedy).unwrap_err(),
+            schema.decode_row(greedy).unwrap_err(),
+        ] {
+            assert!(
+                misfit.problem.starts_with("it decodes to more than"),
+                "{misfit}"
+            );
         }
     };
 
@@ -160,12 +192,27 @@ fn a_small_payload_cannot_repeat_long_names_or_many_defaults() {
     check(Format::Avro, &array(record), &[4, 0], &[40, 0]);
 
     let symbols = json!({"type": "enum", "name": "E", "symbols": [name]});
-    check(Format::Avro, &array(symbols), &[2, 0, 0], &[&[40][..], &[0; 21]].concat());
-    check(Format::Avro, &array(json!("null")), &[100, 0], &[0x80, 0x80, 0x10, 0]);
+    check(
+        Format::Avro,
+        &array(symbols),
+        &[2, 0, 0],
+        &[&[40][..], &[0; 21]].concat(),
+    );
+    check(
+        Format::Avro,
+        &array(json!("null")),
+        &[100, 0],
+        &[0x80, 0x80, 0x10, 0],
+    );
     let fields =
         String::from_iter((1..=100).map(|it| format!("bool {}{it} = {it};", &name[..500])));
     let text =
         format!("syntax = \"proto3\"; message M {{ repeated N n = 1; }} message N {{ {fields} }}");
     let empty_messages = |count| [vec![0], [10, 0].repeat(count)].concat();
-    check(Format::Protobuf, &text, &empty_messages(10), &empty_messages(200));
+    check(
+        Format::Protobuf,
+        &text,
+        &empty_messages(10),
+        &empty_messages(200),
+    );
 }

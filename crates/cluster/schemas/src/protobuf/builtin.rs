@@ -6,7 +6,10 @@ use protox::file::{FileResolver, GoogleFileResolver};
 
 /// A file under `google/protobuf/`. The resolver holds them in memory.
 pub(super) fn standard_file(name: &str) -> Option<FileDescriptorProto> {
-    GoogleFileResolver::new().open_file(name).ok().map(FileDescriptorProto::from)
+    GoogleFileResolver::new()
+        .open_file(name)
+        .ok()
+        .map(FileDescriptorProto::from)
 }
 
 /// A message with its own form in JSON.
@@ -27,15 +30,23 @@ pub(super) enum WellKnownType {
 /// files, so the fields are the standard ones.
 pub(super) fn well_known_type(message: &MessageDescriptor) -> Option<WellKnownType> {
     let name = message.full_name().strip_prefix("google.protobuf.")?;
-    Some(match (message.parent_file().name().strip_prefix("google/protobuf/")?, name) {
-        ("any.proto", _) => WellKnownType::Any,
-        ("timestamp.proto", _) => WellKnownType::Timestamp,
-        ("duration.proto" | "field_mask.proto", _) => WellKnownType::Text,
-        ("wrappers.proto", _) => WellKnownType::Wrapper,
-        ("struct.proto", "Struct" | "ListValue") => WellKnownType::Collection,
-        ("struct.proto", "Value") => WellKnownType::Value,
-        _ => return None,
-    })
+    Some(
+        match (
+            message
+                .parent_file()
+                .name()
+                .strip_prefix("google/protobuf/")?,
+            name,
+        ) {
+            ("any.proto", _) => WellKnownType::Any,
+            ("timestamp.proto", _) => WellKnownType::Timestamp,
+            ("duration.proto" | "field_mask.proto", _) => WellKnownType::Text,
+            ("wrappers.proto", _) => WellKnownType::Wrapper,
+            ("struct.proto", "Struct" | "ListValue") => WellKnownType::Collection,
+            ("struct.proto", "Value") => WellKnownType::Value,
+            _ => return None,
+        },
+    )
 }
 
 /// The `.proto` text of a built-in file under `google/type/` or `confluent/`. `None` for any other name.
@@ -46,14 +57,19 @@ pub(super) fn builtin_source(name: &str) -> Option<String> {
             "confluent.type",
             "message Decimal { bytes value = 1; uint32 precision = 2; int32 scale = 3; }",
         ),
-        "confluent/type/variant" => {
-            ("confluent.type", "message Variant { bytes metadata = 1; bytes value = 2; }")
-        }
+        "confluent/type/variant" => (
+            "confluent.type",
+            "message Variant { bytes metadata = 1; bytes value = 2; }",
+        ),
         // One bundle can use both spellings, and must not define the message twice.
-        "confluent/types/decimal" => {
-            ("confluent.type", r#"import public "confluent/type/decimal.proto";"#)
-        }
-        other => ("google.type", google_type(other.strip_prefix("google/type/")?)?),
+        "confluent/types/decimal" => (
+            "confluent.type",
+            r#"import public "confluent/type/decimal.proto";"#,
+        ),
+        other => (
+            "google.type",
+            google_type(other.strip_prefix("google/type/")?)?,
+        ),
     };
     Some(format!("syntax = \"proto3\"; package {package}; {body}"))
 }

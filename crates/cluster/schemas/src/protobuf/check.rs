@@ -57,13 +57,20 @@ impl DescriptorChecker {
             None | Some("proto2" | "proto3") => {}
             Some("editions") => return Err(InvalidSchema(EDITIONS_UNSUPPORTED.to_owned())),
             Some(other) => {
-                return Err(InvalidSchema(format!("'{}' is no known syntax", excerpt(other))));
+                return Err(InvalidSchema(format!(
+                    "'{}' is no known syntax",
+                    excerpt(other)
+                )));
             }
         }
 
         self.option_bytes += encoded_bytes.saturating_sub(prost::Message::encoded_len(file));
         let mut package = String::new();
-        for part in file.package().split('.').filter(|_| !file.package().is_empty()) {
+        for part in file
+            .package()
+            .split('.')
+            .filter(|_| !file.package().is_empty())
+        {
             package = self.check_declaration(&package, part)?;
         }
 
@@ -71,7 +78,9 @@ impl DescriptorChecker {
         file.message_type
             .iter_mut()
             .try_for_each(|message| self.check_message(&package, message, 1))?;
-        file.enum_type.iter().try_for_each(|enumeration| self.check_enum(&package, enumeration))?;
+        file.enum_type
+            .iter()
+            .try_for_each(|enumeration| self.check_enum(&package, enumeration))?;
         self.extension_count += file.extension.len();
         file.extension
             .iter_mut()
@@ -96,7 +105,10 @@ impl DescriptorChecker {
         let products = [
             (self.extension_count, self.ranges_max),
             (self.enum_default_count, self.enum_values_max),
-            (self.option_bytes, self.extension_count + self.oneof_fields_max),
+            (
+                self.option_bytes,
+                self.extension_count + self.oneof_fields_max,
+            ),
         ];
         let total = products.iter().fold(self.link_steps, |sum, (count, cost)| {
             sum.saturating_add(count.saturating_mul(*cost))
@@ -113,7 +125,11 @@ impl DescriptorChecker {
 
     /// Checks the syntax and length of a `name` declared in `scope`, and counts it towards the limits on declarations and on the work of linking. Returns the full name.
     fn check_declaration(&mut self, scope: &str, name: &str) -> Result<String, InvalidSchema> {
-        let full_name = if scope.is_empty() { name.to_owned() } else { format!("{scope}.{name}") };
+        let full_name = if scope.is_empty() {
+            name.to_owned()
+        } else {
+            format!("{scope}.{name}")
+        };
         if !is_name(name) {
             return reject(
                 &full_name,
@@ -122,7 +138,10 @@ impl DescriptorChecker {
         }
 
         if full_name.len() > NAME_BYTES_MAX {
-            return reject(&full_name, &format!("a name has more than {NAME_BYTES_MAX} bytes"));
+            return reject(
+                &full_name,
+                &format!("a name has more than {NAME_BYTES_MAX} bytes"),
+            );
         }
 
         self.declarations += 1;
@@ -165,7 +184,10 @@ impl DescriptorChecker {
     ) -> Result<(), InvalidSchema> {
         let name = self.check_declaration(scope, message.name())?;
         if depth > MESSAGE_DEPTH_MAX {
-            return reject(&name, &format!("messages nest more than {MESSAGE_DEPTH_MAX} deep"));
+            return reject(
+                &name,
+                &format!("messages nest more than {MESSAGE_DEPTH_MAX} deep"),
+            );
         }
 
         // The library would read options with this definition, and panic where it differs from its own.
@@ -184,9 +206,16 @@ impl DescriptorChecker {
             );
         }
 
-        let reserved = message.reserved_range.iter().map(|range| (range.start(), range.end()));
-        let ranges = reserved
-            .chain(message.extension_range.iter().map(|range| (range.start(), range.end())));
+        let reserved = message
+            .reserved_range
+            .iter()
+            .map(|range| (range.start(), range.end()));
+        let ranges = reserved.chain(
+            message
+                .extension_range
+                .iter()
+                .map(|range| (range.start(), range.end())),
+        );
         let ranges = ranges.map(|(start, end)| (i64::from(start), i64::from(end) - 1));
         self.check_ranges(&name, ranges.collect(), message.field.len())?;
         check_reserved(
@@ -215,7 +244,10 @@ impl DescriptorChecker {
             .iter_mut()
             .chain(&mut message.extension)
             .try_for_each(|field| self.check_field(&name, field))?;
-        message.enum_type.iter().try_for_each(|enumeration| self.check_enum(&name, enumeration))?;
+        message
+            .enum_type
+            .iter()
+            .try_for_each(|enumeration| self.check_enum(&name, enumeration))?;
         message
             .nested_type
             .iter_mut()
@@ -232,12 +264,17 @@ impl DescriptorChecker {
         check_options!(self, &name, field);
         // One more byte for the leading dot of a full name.
         if field.type_name().len().max(field.extendee().len()) > NAME_BYTES_MAX + 1 {
-            return reject(&name, &format!("a name has more than {NAME_BYTES_MAX} bytes"));
+            return reject(
+                &name,
+                &format!("a name has more than {NAME_BYTES_MAX} bytes"),
+            );
         }
 
         // `prost-reflect` would treat an unknown type as `double`.
         if field.type_name().is_empty()
-            && field.r#type.is_none_or(|type_number| Type::try_from(type_number).is_err())
+            && field
+                .r#type
+                .is_none_or(|type_number| Type::try_from(type_number).is_err())
         {
             return reject(&name, "the field has no type");
         }
@@ -267,7 +304,11 @@ impl DescriptorChecker {
             .iter()
             .map(|range| (range.start().into(), range.end().into()));
         self.check_ranges(&name, ranges.collect(), values.len())?;
-        check_reserved(&name, &enumeration.reserved_name, values.iter().map(|value| value.name()))?;
+        check_reserved(
+            &name,
+            &enumeration.reserved_name,
+            values.iter().map(|value| value.name()),
+        )?;
         self.enum_values_max = self.enum_values_max.max(values.len());
         for value in values {
             let value_name = self.check_declaration(scope, value.name())?;
@@ -318,7 +359,10 @@ fn check_reserved<'a>(
 ) -> Result<(), InvalidSchema> {
     let reserved: HashSet<&str> = reserved.iter().map(String::as_str).collect();
     match used.find(|name| reserved.contains(name)) {
-        Some(name) => reject(full_name, &format!("the name '{}' is reserved", excerpt(name))),
+        Some(name) => reject(
+            full_name,
+            &format!("the name '{}' is reserved", excerpt(name)),
+        ),
         None => Ok(()),
     }
 }
@@ -327,7 +371,10 @@ fn check_reserved<'a>(
 fn check_json_names(full_name: &str, fields: &[FieldDescriptorProto]) -> Result<(), InvalidSchema> {
     let mut field_by_json_name = HashMap::new();
     for field in fields {
-        let json_name = field.json_name.clone().unwrap_or_else(|| camel_case(field.name()));
+        let json_name = field
+            .json_name
+            .clone()
+            .unwrap_or_else(|| camel_case(field.name()));
         if let Some(other) = field_by_json_name
             .insert(json_name, field.name())
             .filter(|other| *other != field.name())
@@ -354,9 +401,14 @@ fn is_map_entry(message: &DescriptorProto) -> bool {
 }
 
 fn has_entry_fields(message: &DescriptorProto) -> bool {
-    let [key, value] = &*message.field else { return false };
+    let [key, value] = &*message.field else {
+        return false;
+    };
     (key.number(), value.number()) == (1, 2)
-        && message.field.iter().all(|field| field.label() == Label::Optional)
+        && message
+            .field
+            .iter()
+            .all(|field| field.label() == Label::Optional)
         && key.type_name.is_none()
         && !matches!(key.r#type(), Type::Float | Type::Double | Type::Bytes)
 }

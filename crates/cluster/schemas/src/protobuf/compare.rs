@@ -97,11 +97,12 @@ impl Comparison<'_> {
 
     /// Queues a pair of messages for comparison, unless it was queued before. That ends the recursion of recursive messages.
     fn queue(&mut self, reader_message: &MessageDescriptor, writer_message: &MessageDescriptor) {
-        if self
-            .seen
-            .insert((reader_message.full_name().to_owned(), writer_message.full_name().to_owned()))
-        {
-            self.pending.push_back((reader_message.clone(), writer_message.clone()));
+        if self.seen.insert((
+            reader_message.full_name().to_owned(),
+            writer_message.full_name().to_owned(),
+        )) {
+            self.pending
+                .push_back((reader_message.clone(), writer_message.clone()));
         }
     }
 
@@ -112,11 +113,16 @@ impl Comparison<'_> {
         writer_message: &MessageDescriptor,
     ) {
         let is_in_root_file = reader_message.parent_file() == self.reader.linked.file;
-        let scope =
-            if is_in_root_file { local_name(reader_message) } else { reader_message.full_name() };
+        let scope = if is_in_root_file {
+            local_name(reader_message)
+        } else {
+            reader_message.full_name()
+        };
         let path = |name: &str| format!("{scope}.{name}");
-        let reader_oneofs: HashSet<_> =
-            reader_message.fields().filter_map(|field| oneof_name(&field)).collect();
+        let reader_oneofs: HashSet<_> = reader_message
+            .fields()
+            .filter_map(|field| oneof_name(&field))
+            .collect();
         for writer_field in writer_message.fields() {
             let reader_field = reader_message.get_field(writer_field.number());
             let number = writer_field.number();
@@ -128,7 +134,12 @@ impl Comparison<'_> {
                     "field {number} is in the writer's oneof {oneof}, but not in the reader's"
                 );
                 let fix = "Keep the field in the oneof in both versions, and mark it as deprecated if it is unused";
-                self.report("ONEOF_FIELD_REMOVED", &path(writer_field.name()), problem, fix);
+                self.report(
+                    "ONEOF_FIELD_REMOVED",
+                    &path(writer_field.name()),
+                    problem,
+                    fix,
+                );
             }
 
             match reader_field {
@@ -141,14 +152,20 @@ impl Comparison<'_> {
                     );
                     let fix =
                         "Keep a required field in both versions, and make new fields optional";
-                    self.report("REQUIRED_FIELD_REMOVED", &path(writer_field.name()), problem, fix);
+                    self.report(
+                        "REQUIRED_FIELD_REMOVED",
+                        &path(writer_field.name()),
+                        problem,
+                        fix,
+                    );
                 }
                 None => {}
             }
         }
 
-        for reader_field in
-            reader_message.fields().filter(|field| field.cardinality() == Cardinality::Required)
+        for reader_field in reader_message
+            .fields()
+            .filter(|field| field.cardinality() == Cardinality::Required)
         {
             if writer_message.get_field(reader_field.number()).is_none() {
                 let problem = format!(
@@ -156,7 +173,12 @@ impl Comparison<'_> {
                     reader_field.number()
                 );
                 let fix = "Make new fields optional, and keep a required field in both versions";
-                self.report("REQUIRED_FIELD_ADDED", &path(reader_field.name()), problem, fix);
+                self.report(
+                    "REQUIRED_FIELD_ADDED",
+                    &path(reader_field.name()),
+                    problem,
+                    fix,
+                );
             }
         }
 
@@ -172,10 +194,14 @@ impl Comparison<'_> {
         oneof: &OneofDescriptor,
         writer_message: &MessageDescriptor,
     ) {
-        let writer_fields: Vec<_> =
-            oneof.fields().filter_map(|field| writer_message.get_field(field.number())).collect();
-        let outside_oneofs =
-            writer_fields.iter().filter(|field| real_oneof(field).is_none()).count();
+        let writer_fields: Vec<_> = oneof
+            .fields()
+            .filter_map(|field| writer_message.get_field(field.number()))
+            .collect();
+        let outside_oneofs = writer_fields
+            .iter()
+            .filter(|field| real_oneof(field).is_none())
+            .count();
         let writer_oneofs: HashSet<_> = writer_fields.iter().filter_map(oneof_name).collect();
         if outside_oneofs + writer_oneofs.len() > 1 {
             let rule = if outside_oneofs > 1 {
@@ -184,7 +210,11 @@ impl Comparison<'_> {
                 "FIELD_MOVED_TO_EXISTING_ONEOF"
             };
             // The error names at most ten fields.
-            let names: Vec<_> = writer_fields.iter().take(10).map(FieldDescriptor::name).collect();
+            let names: Vec<_> = writer_fields
+                .iter()
+                .take(10)
+                .map(FieldDescriptor::name)
+                .collect();
             let problem = format!(
                 "the writer can set several of {}, and the reader keeps only one",
                 names.join(", ")
@@ -257,8 +287,9 @@ impl Comparison<'_> {
         reader_field: &FieldDescriptor,
         writer_field: &FieldDescriptor,
     ) {
-        if let Some((reader_label, writer_label)) =
-            label(reader_field).zip(label(writer_field)).filter(|(one, other)| one != other)
+        if let Some((reader_label, writer_label)) = label(reader_field)
+            .zip(label(writer_field))
+            .filter(|(one, other)| one != other)
         {
             let problem = format!(
                 "field {} is {reader_label} for the reader, and {writer_label} for the writer",

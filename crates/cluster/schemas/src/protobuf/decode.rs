@@ -37,7 +37,10 @@ pub(super) struct Decoder<'s> {
 
 impl<'s> Decoder<'s> {
     pub(super) fn new(messages: &'s MessageIndex, payload: &[u8]) -> Decoder<'s> {
-        Decoder { messages, value_counter: ValueCounter::for_payload(payload) }
+        Decoder {
+            messages,
+            value_counter: ValueCounter::for_payload(payload),
+        }
     }
 
     /// Collects the raw values of a message's known fields. `parts` are the occurrences of the message, which Protobuf merges. Of a
@@ -84,7 +87,9 @@ impl<'s> Decoder<'s> {
         }
         let fields = self.collect_fields(message, parts)?;
         match well_known_type(message) {
-            None => self.decode_object(message, &fields, depth).map(Value::Object),
+            None => self
+                .decode_object(message, &fields, depth)
+                .map(Value::Object),
             Some(WellKnownType::Timestamp | WellKnownType::Text) => {
                 decode_string_form(message, parts)
             }
@@ -131,7 +136,10 @@ impl<'s> Decoder<'s> {
         let regular = declared_fields(message)
             .filter(|field| !field.supports_presence() || !fields.get(field.number()).is_empty())
             .map(|field| (field.name().to_owned(), FieldInfo::from(&field)));
-        let extensions = fields.0.keys().filter_map(|number| messages.extension(message, *number));
+        let extensions = fields
+            .0
+            .keys()
+            .filter_map(|number| messages.extension(message, *number));
 
         for (name, field_info) in regular.chain(
             extensions
@@ -157,15 +165,21 @@ impl<'s> Decoder<'s> {
         depth: usize,
     ) -> Result<Value, ValidationError> {
         // Field 1 of an `Any` is the type's URL, and field 2 its encoded value. Of a field that occurs twice, the last counts.
-        let last = |number| fields.get(number).last().map_or(Ok(&[][..]), |raw| expect_bytes(*raw));
+        let last = |number| {
+            fields
+                .get(number)
+                .last()
+                .map_or(Ok(&[][..]), |raw| expect_bytes(*raw))
+        };
         let url = utf8(last(1)?)?;
         let body = last(2)?;
         if url.is_empty() && body.is_empty() {
             return Ok(Value::Object(Map::new()));
         }
 
-        let message =
-            any.parent_pool().get_message_by_name(url.rsplit('/').next().unwrap_or_default());
+        let message = any
+            .parent_pool()
+            .get_message_by_name(url.rsplit('/').next().unwrap_or_default());
         let value = match &message {
             Some(message) => self.decode_message(message, &[body], depth + 1)?,
             None => STANDARD.encode(body).into(),
@@ -284,7 +298,10 @@ impl<'s> Decoder<'s> {
         field_info: &FieldInfo,
         wire_values: &[WireValue<'_>],
     ) -> Result<Cell, ValidationError> {
-        let raw = wire_values.last().copied().unwrap_or_else(|| field_info.zero_value());
+        let raw = wire_values
+            .last()
+            .copied()
+            .unwrap_or_else(|| field_info.zero_value());
         // Protobuf truncates a number that is too wide for its field.
         let low_32_bits =
             |value: u64| u32::try_from(value & u64::from(u32::MAX)).unwrap_or_default();
@@ -309,8 +326,11 @@ impl<'s> Decoder<'s> {
             (Kind::Enum(enumeration), WireValue::Varint(bits)) => {
                 let number = low_32_bits(bits).cast_signed();
                 let name = enum_symbol(enumeration, number);
-                let searched_values =
-                    if has_aliases(enumeration) { enumeration.values().len() } else { 0 };
+                let searched_values = if has_aliases(enumeration) {
+                    enumeration.values().len()
+                } else {
+                    0
+                };
                 // A linear search among aliases, and a long symbol, count towards the limit on decoded values.
                 self.value_counter.add(
                     searched_values / 256 + name.as_ref().map_or(0, String::len) / BYTES_PER_VALUE,
@@ -325,12 +345,19 @@ impl<'s> Decoder<'s> {
 fn wrong_wire_type(raw: WireValue<'_>) -> ValidationError {
     ValidationError::at_path(
         "",
-        format_args!("wire type {} does not fit the field's type", raw.wire_type()),
+        format_args!(
+            "wire type {} does not fit the field's type",
+            raw.wire_type()
+        ),
     )
 }
 
 fn expect_bytes(raw: WireValue<'_>) -> Result<&[u8], ValidationError> {
-    if let WireValue::Bytes(bytes) = raw { Ok(bytes) } else { Err(wrong_wire_type(raw)) }
+    if let WireValue::Bytes(bytes) = raw {
+        Ok(bytes)
+    } else {
+        Err(wrong_wire_type(raw))
+    }
 }
 
 fn utf8(bytes: &[u8]) -> Result<&str, ValidationError> {
@@ -364,9 +391,14 @@ fn decode_string_form(
     }
 
     let decoded = DynamicMessage::decode(message.clone(), &*known_fields).map_err(|_| invalid())?;
-    let nanos = decoded.get_field_by_name("nanos").and_then(|value| value.as_i32()).unwrap_or(0);
-    let seconds =
-        decoded.get_field_by_name("seconds").and_then(|value| value.as_i64()).unwrap_or(0);
+    let nanos = decoded
+        .get_field_by_name("nanos")
+        .and_then(|value| value.as_i32())
+        .unwrap_or(0);
+    let seconds = decoded
+        .get_field_by_name("seconds")
+        .and_then(|value| value.as_i64())
+        .unwrap_or(0);
 
     // The library's own check of the range overflows at the smallest numbers.
     if nanos.unsigned_abs() >= 1_000_000_000 || seconds == i64::MIN {
@@ -379,7 +411,11 @@ fn decode_string_form(
         DynamicMessage::deserialize(message.clone(), &text)
             .is_ok_and(|reparsed| reparsed.encode_to_vec() == known_fields)
     };
-    if message.name() == "FieldMask" && !round_trips() { Err(invalid()) } else { Ok(text) }
+    if message.name() == "FieldMask" && !round_trips() {
+        Err(invalid())
+    } else {
+        Ok(text)
+    }
 }
 
 /// Converts a decoded scalar to Protobuf's JSON form, in which 64-bit integers are strings and bytes are Base64.

@@ -29,12 +29,17 @@ fn expected_error(what: &str, actual: &Value) -> ValidationError {
 }
 
 fn expect_object(value: &Value) -> Result<&Map<String, Value>, ValidationError> {
-    value.as_object().ok_or_else(|| expected_error("an object", value))
+    value
+        .as_object()
+        .ok_or_else(|| expected_error("an object", value))
 }
 
 impl<'r> Encoder<'r> {
     pub(super) fn new(rounded: &'r RoundedNumbers<'r>) -> Encoder<'r> {
-        Encoder { rounded_numbers: rounded, value_counter: ValueCounter::default() }
+        Encoder {
+            rounded_numbers: rounded,
+            value_counter: ValueCounter::default(),
+        }
     }
 
     /// Encodes a JSON value as a message. Well-known types such as `Timestamp` have their own JSON forms.
@@ -87,10 +92,13 @@ impl<'r> Encoder<'r> {
         let mut set_member_by_oneof = HashMap::new();
         for (name, value) in members {
             let field_error = |problem: &str| ValidationError::at_path(excerpt(name), problem);
-            let field =
-                message.get_field_by_name(name).or_else(|| message.get_field_by_json_name(name));
-            let field_info =
-                field.as_ref().map(FieldInfo::from).or_else(|| find_extension(message, name));
+            let field = message
+                .get_field_by_name(name)
+                .or_else(|| message.get_field_by_json_name(name));
+            let field_info = field
+                .as_ref()
+                .map(FieldInfo::from)
+                .or_else(|| find_extension(message, name));
             let field_info = field_info.ok_or_else(|| {
                 field_error(&format!("{} has no such field", message.full_name()))
             })?;
@@ -118,10 +126,14 @@ impl<'r> Encoder<'r> {
 
         // The search for required fields is work, so every eight declared fields count as one value towards the limit on values.
         self.value_counter.add(message.fields().len() / 8)?;
-        let mut required =
-            message.fields().filter(|field| field.cardinality() == Cardinality::Required);
+        let mut required = message
+            .fields()
+            .filter(|field| field.cardinality() == Cardinality::Required);
         if let Some(missing) = required.find(|field| !fields.contains_key(&field.number())) {
-            return Err(ValidationError::at_path(missing.name(), "this required field is missing"));
+            return Err(ValidationError::at_path(
+                missing.name(),
+                "this required field is missing",
+            ));
         }
         Ok(fields.into_values().collect::<Vec<_>>().concat())
     }
@@ -142,8 +154,9 @@ impl<'r> Encoder<'r> {
         let url = url
             .ok_or_else(|| ValidationError::at_path("@type", "an Any needs the URL of its type"))?;
         let value = members.get("value").filter(|_| members.len() == 2);
-        let message =
-            any.parent_pool().get_message_by_name(url.rsplit('/').next().unwrap_or_default());
+        let message = any
+            .parent_pool()
+            .get_message_by_name(url.rsplit('/').next().unwrap_or_default());
         let body = match (message, value) {
             (Some(message), _) if well_known_type(&message).is_none() => self.encode_members(
                 &message,
@@ -159,14 +172,15 @@ impl<'r> Encoder<'r> {
                     "this type needs only @type and value",
                 ));
             }
-            (None, value) => {
-                value.and_then(Value::as_str).and_then(from_base64).ok_or_else(|| {
+            (None, value) => value
+                .and_then(Value::as_str)
+                .and_then(from_base64)
+                .ok_or_else(|| {
                     ValidationError::at_path(
                         "@type",
                         "the schema does not know this type: give its bytes as value, in base64",
                     )
-                })?
-            }
+                })?,
         };
 
         // Field 1 of an `Any` is the type's URL, and field 2 its encoded value.
@@ -267,14 +281,19 @@ impl<'r> Encoder<'r> {
                     .ok_or_else(|| expected_error(&format!("a value of type {kind:?}"), value));
             }
         };
-        Ok(if field_info.is_group { WireValue::Group(buffer) } else { WireValue::Bytes(buffer) })
+        Ok(if field_info.is_group {
+            WireValue::Group(buffer)
+        } else {
+            WireValue::Bytes(buffer)
+        })
     }
 }
 
 /// Finds the extension of `message` that a JSON key such as `[package.name]` names.
 fn find_extension(message: &MessageDescriptor, name: &str) -> Option<FieldInfo> {
-    let extension =
-        message.parent_pool().get_extension_by_name(name.strip_prefix('[')?.strip_suffix(']')?)?;
+    let extension = message
+        .parent_pool()
+        .get_extension_by_name(name.strip_prefix('[')?.strip_suffix(']')?)?;
     (extension.containing_message() == *message).then(|| FieldInfo::from(&extension))
 }
 
@@ -298,14 +317,16 @@ fn encode_string_form(
         .as_str()
         .filter(|text| text.is_ascii() && (message.name() == "FieldMask" || fits_nanoseconds(text)))
         .and_then(|_| DynamicMessage::deserialize(message.clone(), value).ok());
-    parsed.map(|decoded| decoded.encode_to_vec()).ok_or_else(|| {
-        let example = match message.name() {
-            "Timestamp" => "a time such as \"2030-01-31T12:00:00Z\"",
-            "Duration" => "a duration such as \"1.5s\"",
-            _ => "paths such as \"user.firstName,photo\"",
-        };
-        expected_error(example, value)
-    })
+    parsed
+        .map(|decoded| decoded.encode_to_vec())
+        .ok_or_else(|| {
+            let example = match message.name() {
+                "Timestamp" => "a time such as \"2030-01-31T12:00:00Z\"",
+                "Duration" => "a duration such as \"1.5s\"",
+                _ => "paths such as \"user.firstName,photo\"",
+            };
+            expected_error(example, value)
+        })
 }
 
 /// Whether a time or duration can be encoded exactly. The library drops the digits after the ninth, and leap seconds.
@@ -336,10 +357,17 @@ fn enum_number(
             .filter(|number| is_open || enumeration.get_value(*number).is_some())
     });
     number.ok_or_else(|| {
-        let names: Vec<_> =
-            enumeration.values().take(10).map(|symbol| symbol.name().to_owned()).collect();
+        let names: Vec<_> = enumeration
+            .values()
+            .take(10)
+            .map(|symbol| symbol.name().to_owned())
+            .collect();
         expected_error(
-            &format!("a symbol of {} ({})", enumeration.full_name(), names.join(", ")),
+            &format!(
+                "a symbol of {} ({})",
+                enumeration.full_name(),
+                names.join(", ")
+            ),
             value,
         )
     })
@@ -375,14 +403,18 @@ fn encode_scalar<'a>(
 /// Converts JSON to an integer. It accepts `5`, `"5"` and `5.0`, but no float that may have lost digits. `rounded` lists the numbers that lost digits when the JSON was parsed.
 fn to_integer<T: TryFrom<i128>>(value: &Value, rounded: &RoundedNumbers<'_>) -> Option<T> {
     let (exact, float) = match value {
-        Value::Number(number) => {
-            (number.as_i128(), number.as_f64().filter(|_| !rounded.was_rounded(number)))
-        }
+        Value::Number(number) => (
+            number.as_i128(),
+            number.as_f64().filter(|_| !rounded.was_rounded(number)),
+        ),
         Value::String(text) => match text.parse() {
             Ok(exact) => (Some(exact), None),
-            Err(_) => {
-                (None, text.parse().ok().filter(|double: &f64| has_same_digits(*double, text)))
-            }
+            Err(_) => (
+                None,
+                text.parse()
+                    .ok()
+                    .filter(|double: &f64| has_same_digits(*double, text)),
+            ),
         },
         _ => return None,
     };

@@ -68,7 +68,11 @@ pub(super) fn declared_fields(
 
 /// The oneof that a field is declared in. The one that the compiler makes for an `optional` field does not count.
 pub(super) fn real_oneof(field: &FieldDescriptor) -> Option<OneofDescriptor> {
-    if field.field_descriptor_proto().proto3_optional() { None } else { field.containing_oneof() }
+    if field.field_descriptor_proto().proto3_optional() {
+        None
+    } else {
+        field.containing_oneof()
+    }
 }
 
 /// The name of an enum's value. Of several aliases, it returns the first in the text, where the library would pick any.
@@ -80,7 +84,9 @@ pub(super) fn enum_symbol(enumeration: &EnumDescriptor, number: i32) -> Option<S
             .find(|value| value.number() == number)
             .map(|value| value.name().to_owned());
     }
-    enumeration.get_value(number).map(|value| value.name().to_owned())
+    enumeration
+        .get_value(number)
+        .map(|value| value.name().to_owned())
 }
 
 pub(super) fn has_aliases(enumeration: &EnumDescriptor) -> bool {
@@ -93,7 +99,11 @@ pub(super) fn has_aliases(enumeration: &EnumDescriptor) -> bool {
 
 /// Puts a field's name or an `[index]` in front of an error's path.
 pub(super) fn prefix_path(segment: &str, mut error: ValidationError) -> ValidationError {
-    let dot = if error.path.is_empty() || error.path.starts_with('[') { "" } else { "." };
+    let dot = if error.path.is_empty() || error.path.starts_with('[') {
+        ""
+    } else {
+        "."
+    };
     error.path = format!("{segment}{dot}{}", error.path);
     error
 }
@@ -106,13 +116,19 @@ pub(super) struct ValueCounter {
 
 impl Default for ValueCounter {
     fn default() -> ValueCounter {
-        ValueCounter { values: 0, max: VALUES_MAX }
+        ValueCounter {
+            values: 0,
+            max: VALUES_MAX,
+        }
     }
 }
 
 impl ValueCounter {
     pub(super) fn for_payload(payload: &[u8]) -> ValueCounter {
-        ValueCounter { values: 0, max: values_max(payload.len()) }
+        ValueCounter {
+            values: 0,
+            max: values_max(payload.len()),
+        }
     }
 
     /// Counts `values` more values of the payload, and fails above the limit.

@@ -78,7 +78,10 @@ fn with_header(header: &FileDescriptorProto, encoded: &[u8]) -> Vec<u8> {
 pub(super) fn link(source: &Source<'_>, imports: &[Import]) -> Result<LinkedFile, InvalidSchema> {
     let mut linker = Linker {
         // Of two references with one name, the later is nearer to the schema.
-        reference_texts: imports.iter().map(|import| (&*import.name, &*import.text)).collect(),
+        reference_texts: imports
+            .iter()
+            .map(|import| (&*import.name, &*import.text))
+            .collect(),
         ..Linker::default()
     };
     match linker.add_file(ROOT_FILE_NAME, source) {
@@ -111,8 +114,12 @@ struct Linker<'a> {
 impl Linker<'_> {
     /// Adds the imported file `name` to the descriptor pool unless it is there. Files under `google/protobuf/` win over the schema's references, and those over the other built-in files.
     fn import(&mut self, name: &str) -> Result<(), InvalidSchema> {
-        let reject =
-            |reason: &str| Err(InvalidSchema(format!("the import \"{}\" {reason}", excerpt(name))));
+        let reject = |reason: &str| {
+            Err(InvalidSchema(format!(
+                "the import \"{}\" {reason}",
+                excerpt(name)
+            )))
+        };
         if self.exports.contains_key(name) {
             return Ok(());
         } else if name == ROOT_FILE_NAME || name.len() > NAME_BYTES_MAX {
@@ -128,7 +135,12 @@ impl Linker<'_> {
         }
 
         let builtin = builtin::builtin_source(name);
-        let Some(text) = self.reference_texts.get(name).copied().or(builtin.as_deref()) else {
+        let Some(text) = self
+            .reference_texts
+            .get(name)
+            .copied()
+            .or(builtin.as_deref())
+        else {
             return reject("is not built in, and no reference has this name");
         };
 
@@ -140,9 +152,16 @@ impl Linker<'_> {
     }
 
     fn add_standard(&mut self, file: FileDescriptorProto) -> Result<(), InvalidSchema> {
-        file.dependency.iter().try_for_each(|dependency| self.import(dependency))?;
-        self.exports.insert(file.name().to_owned(), BTreeSet::from([file.name().to_owned()]));
-        self.pool.add_file_descriptor_proto(file).map_err(|error| with_line_number(&error, None))
+        file.dependency
+            .iter()
+            .try_for_each(|dependency| self.import(dependency))?;
+        self.exports.insert(
+            file.name().to_owned(),
+            BTreeSet::from([file.name().to_owned()]),
+        );
+        self.pool
+            .add_file_descriptor_proto(file)
+            .map_err(|error| with_line_number(&error, None))
     }
 
     /// Adds a file and its imports to the pool. Returns the file's header: its name and its imports as submitted.
@@ -161,12 +180,16 @@ impl Linker<'_> {
             ..FileDescriptorProto::default()
         };
 
-        header.dependency.iter().try_for_each(|dependency| self.import(dependency))?;
+        header
+            .dependency
+            .iter()
+            .try_for_each(|dependency| self.import(dependency))?;
         // The library misses chains of public imports, and takes exponential time for a web of them. So it gets a flat
         // list of all visible files, none of them public.
         file.dependency = self.visible_files(&header)?;
         file.name = Some(name.to_owned());
-        self.add_to_pool(file, source).map_err(|error| with_line_number(&error, positions))?;
+        self.add_to_pool(file, source)
+            .map_err(|error| with_line_number(&error, positions))?;
         Ok(header)
     }
 
@@ -199,7 +222,8 @@ impl Linker<'_> {
             dependency: file.dependency,
             ..Default::default()
         };
-        self.pool.decode_file_descriptor_proto(&*with_header(&header, bytes))
+        self.pool
+            .decode_file_descriptor_proto(&*with_header(&header, bytes))
     }
 
     /// Returns the Protobuf files that a file can see: those that it imports, and those that they pass on with `import public`. `header` has the file's name and imports. Also records in `exports` which files this one passes on to its own importers.
@@ -208,7 +232,10 @@ impl Linker<'_> {
         header: &FileDescriptorProto,
     ) -> Result<Vec<String>, InvalidSchema> {
         let count = header.dependency.len();
-        let mut public_and_weak = header.public_dependency.iter().chain(&header.weak_dependency);
+        let mut public_and_weak = header
+            .public_dependency
+            .iter()
+            .chain(&header.weak_dependency);
         if public_and_weak.any(|index| !usize::try_from(*index).is_ok_and(|index| index < count)) {
             return Err(InvalidSchema(
                 "a public or weak import is not among the imports".to_owned(),
@@ -221,7 +248,10 @@ impl Linker<'_> {
         let mut seen = HashSet::new();
         for (index, name) in (0..).zip(&header.dependency) {
             if !seen.insert(name) {
-                return Err(InvalidSchema(format!("it imports \"{}\" twice", excerpt(name))));
+                return Err(InvalidSchema(format!(
+                    "it imports \"{}\" twice",
+                    excerpt(name)
+                )));
             }
             for file in self.exports.get(name).into_iter().flatten() {
                 // Count each visible file towards the limit on the work of linking: a fixed estimate, plus its name.
@@ -245,10 +275,16 @@ fn parse_text(text: &str) -> Result<FileDescriptorProto, InvalidSchema> {
         // Only the debug form has the position, as `file:line:column: problem`.
         let debug = format!("{error:?}");
         let problem = excerpt(&error.to_string());
-        InvalidSchema(match debug.split(':').nth(1).and_then(|line| line.parse::<usize>().ok()) {
-            Some(line) => format!("line {line}: {problem}"),
-            None => problem,
-        })
+        InvalidSchema(
+            match debug
+                .split(':')
+                .nth(1)
+                .and_then(|line| line.parse::<usize>().ok())
+            {
+                Some(line) => format!("line {line}: {problem}"),
+                None => problem,
+            },
+        )
     })
 }
 
@@ -273,7 +309,9 @@ fn decode_descriptor(bytes: &[u8]) -> Result<FileDescriptorProto, InvalidSchema>
 
 /// Whether an encoded descriptor of the type `message` has uninterpreted options. `prost` has decoded it, which bounds the recursion.
 fn has_uninterpreted_options(bytes: &[u8], message: &str) -> bool {
-    let Some(message) = DescriptorPool::global().get_message_by_name(message) else { return false };
+    let Some(message) = DescriptorPool::global().get_message_by_name(message) else {
+        return false;
+    };
     wire::fields(bytes).any(|(number, raw)| {
         let kind = message.get_field(number).map(|field| field.kind());
         match (kind.as_ref().and_then(|kind| kind.as_message()), raw) {
@@ -297,8 +335,10 @@ fn with_line_number(error: &DescriptorError, positions: Option<SourceCodeInfo>) 
         .filter(|location| !location.path.is_empty())
         .max_by_key(|location| location.path.len());
     let problem = excerpt(&error.to_string());
-    InvalidSchema(match innermost.and_then(|location| location.span.first().copied()) {
-        Some(line) => format!("line {}: {problem}", line + 1),
-        None => problem,
-    })
+    InvalidSchema(
+        match innermost.and_then(|location| location.span.first().copied()) {
+            Some(line) => format!("line {}: {problem}", line + 1),
+            None => problem,
+        },
+    )
 }

@@ -95,7 +95,10 @@ pub(super) fn format_float<F: Copy + Display + LowerExp + Into<f64>>(value: F) -
 
 /// Takes both alphabets, with or without padding and line breaks.
 pub(super) fn from_base64(text: &str) -> Option<Vec<u8>> {
-    let plain = text.replace(['\r', '\n'], "").replace('-', "+").replace('_', "/");
+    let plain = text
+        .replace(['\r', '\n'], "")
+        .replace('-', "+")
+        .replace('_', "/");
     STANDARD_NO_PAD.decode(plain.trim_end_matches('=')).ok()
 }
 
@@ -109,7 +112,11 @@ pub(super) fn excerpt(text: &str) -> String {
             _ => out.extend(char.escape_debug()),
         }
     }
-    if rest.next().is_some() { out + "..." } else { out }
+    if rest.next().is_some() {
+        out + "..."
+    } else {
+        out
+    }
 }
 
 /// The name of a field in JSON, unless the field has `json_name`.
@@ -117,9 +124,13 @@ pub(super) fn camel_case(name: &str) -> String {
     let mut out = String::new();
     for (index, part) in name.split('_').enumerate() {
         let mut rest = part.chars();
-        out.extend(
-            rest.next().map(|first| if index == 0 { first } else { first.to_ascii_uppercase() }),
-        );
+        out.extend(rest.next().map(|first| {
+            if index == 0 {
+                first
+            } else {
+                first.to_ascii_uppercase()
+            }
+        }));
         out.extend(rest);
     }
     out

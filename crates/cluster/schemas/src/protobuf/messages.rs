@@ -27,13 +27,20 @@ impl MessageIndex {
         messages.add(&[], file.messages().collect());
         for extension in file.parent_pool().all_extensions() {
             let extended = extension.containing_message().full_name().to_owned();
-            messages.extensions.entry(extended).or_default().insert(extension.number(), extension);
+            messages
+                .extensions
+                .entry(extended)
+                .or_default()
+                .insert(extension.number(), extension);
         }
         messages
     }
 
     fn add(&mut self, outer: &[i64], children: Vec<MessageDescriptor>) {
-        for (index, message) in (0..).zip(children).filter(|(_, child)| !child.is_map_entry()) {
+        for (index, message) in (0..)
+            .zip(children)
+            .filter(|(_, child)| !child.is_map_entry())
+        {
             let indexes = [outer, &[index]].concat();
             self.entries.push((indexes.clone(), message.clone()));
             self.add(&indexes, message.child_messages().collect());
@@ -74,7 +81,10 @@ impl MessageIndex {
         // kafkajs's client writes the first message without indexes, so fall back to that. Such a payload is empty or starts with a field's tag, and every tag is at least 8.
         let may_lack_indexes = payload.first().is_none_or(|byte| *byte >= 8);
         self.split_at_indexes(payload).or_else(|error| {
-            self.get(0).filter(|_| may_lack_indexes).map(|first| (0, first, payload)).ok_or(error)
+            self.get(0)
+                .filter(|_| may_lack_indexes)
+                .map(|first| (0, first, payload))
+                .ok_or(error)
         })
     }
 
@@ -90,13 +100,15 @@ impl MessageIndex {
         let indexes = match usize::try_from(next_varint()?) {
             // A count of 0 is short for the first message.
             Ok(0) => vec![0],
-            Ok(count @ ..=DEPTH_MAX) => {
-                (0..count).map(|_| next_varint()).collect::<Result<_, _>>()?
-            }
+            Ok(count @ ..=DEPTH_MAX) => (0..count)
+                .map(|_| next_varint())
+                .collect::<Result<_, _>>()?,
             _ => return Err(malformed()),
         };
-        let position =
-            self.entries.binary_search_by(|(entry_indexes, _)| entry_indexes.cmp(&indexes)).ok();
+        let position = self
+            .entries
+            .binary_search_by(|(entry_indexes, _)| entry_indexes.cmp(&indexes))
+            .ok();
         let split = position.and_then(|position| Some((position, self.get(position)?, reader.0)));
         split.ok_or_else(|| {
             ValidationError::at_path(
@@ -113,8 +125,15 @@ impl MessageIndex {
     ) -> Result<(&MessageDescriptor, Vec<u8>), ValidationError> {
         let entry = match name.map(|name| name.trim_start_matches('.')) {
             None => self.entries.first(),
-            Some(name) => (self.entries.iter().find(|(_, message)| message.full_name() == name))
-                .or_else(|| self.entries.iter().find(|(_, message)| local_name(message) == name)),
+            Some(name) => (self
+                .entries
+                .iter()
+                .find(|(_, message)| message.full_name() == name))
+            .or_else(|| {
+                self.entries
+                    .iter()
+                    .find(|(_, message)| local_name(message) == name)
+            }),
         };
 
         let Some((indexes, message)) = entry else {
@@ -131,10 +150,16 @@ impl MessageIndex {
         };
 
         // The first message is written as a count of 0. The count is a zigzag varint, so it is doubled.
-        let indexes = if indexes == &[0] { &[] } else { indexes.as_slice() };
+        let indexes = if indexes == &[0] {
+            &[]
+        } else {
+            indexes.as_slice()
+        };
         let mut out = Vec::new();
         put_varint(2 * indexes.len() as u64, &mut out);
-        indexes.iter().for_each(|index| put_varint(zigzag(*index), &mut out));
+        indexes
+            .iter()
+            .for_each(|index| put_varint(zigzag(*index), &mut out));
         Ok((message, out))
     }
 }
@@ -142,5 +167,7 @@ impl MessageIndex {
 /// The name without the package.
 pub(super) fn local_name(message: &MessageDescriptor) -> &str {
     let name = message.full_name();
-    name.strip_prefix(message.package_name()).unwrap_or(name).trim_start_matches('.')
+    name.strip_prefix(message.package_name())
+        .unwrap_or(name)
+        .trim_start_matches('.')
 }

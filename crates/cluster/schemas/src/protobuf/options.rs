@@ -11,8 +11,11 @@ pub(super) fn format_options(options: &DynamicMessage) -> Result<Vec<String>, In
     let mut formatted = Vec::new();
     let mut bytes = 0;
     for member in set_fields(options) {
-        let name =
-            if member.is_extension { format!("(.{})", member.name) } else { member.name.clone() };
+        let name = if member.is_extension {
+            format!("(.{})", member.name)
+        } else {
+            member.name.clone()
+        };
         for item in field_values(&member) {
             let mut out = format!("{name} = ");
             print_value(&member.kind, &item, &mut out)?;
@@ -48,13 +51,27 @@ fn set_fields(message: &DynamicMessage) -> Vec<SetField<'_>> {
         let kind = field.kind();
         // In Protobuf's text format, a group goes by the name of its type.
         let group = kind.as_message().filter(|_| field.is_group());
-        let name = group.map_or(field.name(), |group_type| group_type.name()).to_owned();
-        SetField { number: field.number(), name, is_extension: false, kind, value }
+        let name = group
+            .map_or(field.name(), |group_type| group_type.name())
+            .to_owned();
+        SetField {
+            number: field.number(),
+            name,
+            is_extension: false,
+            kind,
+            value,
+        }
     });
 
     let extensions = message.extensions().map(|(field, value)| {
         let name = field.full_name().to_owned();
-        SetField { number: field.number(), name, is_extension: true, kind: field.kind(), value }
+        SetField {
+            number: field.number(),
+            name,
+            is_extension: true,
+            kind: field.kind(),
+            value,
+        }
     });
     let mut all: Vec<_> = fields.chain(extensions).collect();
     all.sort_by_key(|member| member.number);
@@ -68,7 +85,10 @@ fn field_values<'a>(member: &SetField<'a>) -> Vec<FieldValue<'a>> {
         Value::Map(map) => {
             let mut entries: Vec<_> = map.iter().collect();
             entries.sort_by_key(|&(key, _)| key);
-            entries.into_iter().map(|(key, value)| FieldValue::Entry(key, value)).collect()
+            entries
+                .into_iter()
+                .map(|(key, value)| FieldValue::Entry(key, value))
+                .collect()
         }
         value => vec![FieldValue::One(value)],
     }
@@ -82,15 +102,25 @@ fn print_value(kind: &Kind, item: &FieldValue<'_>, out: &mut String) -> Result<(
             out.push_str(&format_scalar(kind, &Value::from((*key).clone())));
             out.push_str(" value: ");
             // Field 2 of a map entry is its value.
-            let value_kind =
-                kind.as_message().and_then(|entry| entry.get_field(2)).map(|field| field.kind());
-            print_value(value_kind.as_ref().unwrap_or(kind), &FieldValue::One(value), out)?;
+            let value_kind = kind
+                .as_message()
+                .and_then(|entry| entry.get_field(2))
+                .map(|field| field.kind());
+            print_value(
+                value_kind.as_ref().unwrap_or(kind),
+                &FieldValue::One(value),
+                out,
+            )?;
             out.push_str(" }");
         }
         FieldValue::One(Value::Message(message)) => {
             out.push('{');
             for member in set_fields(message) {
-                let (open, close) = if member.is_extension { ("[", "]") } else { ("", "") };
+                let (open, close) = if member.is_extension {
+                    ("[", "]")
+                } else {
+                    ("", "")
+                };
                 for item in field_values(&member) {
                     out.extend([" ", open, &member.name, close, ": "]);
                     print_value(&member.kind, &item, out)?;

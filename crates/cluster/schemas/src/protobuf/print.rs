@@ -37,16 +37,30 @@ pub(super) fn print_file(
     LinkedFile { file, header }: &LinkedFile,
     order: FieldOrder,
 ) -> Result<String, InvalidSchema> {
-    let mut out =
-        Printer { text: String::new(), depth: 0, proto3: file.syntax() == Syntax::Proto3, order };
-    out.line(if out.proto3 { "syntax = \"proto3\";" } else { "syntax = \"proto2\";" })?;
+    let mut out = Printer {
+        text: String::new(),
+        depth: 0,
+        proto3: file.syntax() == Syntax::Proto3,
+        order,
+    };
+    out.line(if out.proto3 {
+        "syntax = \"proto3\";"
+    } else {
+        "syntax = \"proto2\";"
+    })?;
     if !file.package_name().is_empty() {
         out.line(&format!("package {};", file.package_name()))?;
     }
 
     let weak = header.weak_dependency.iter().map(|index| (*index, "weak "));
-    let import_modifiers: HashMap<_, _> =
-        weak.chain(header.public_dependency.iter().map(|index| (*index, "public "))).collect();
+    let import_modifiers: HashMap<_, _> = weak
+        .chain(
+            header
+                .public_dependency
+                .iter()
+                .map(|index| (*index, "public ")),
+        )
+        .collect();
     for (index, name) in (0..).zip(&header.dependency) {
         out.line(&format!(
             "import {}{};",
@@ -64,8 +78,10 @@ pub(super) fn print_file(
         file.extensions(),
     );
     out.print_declarations_before(&mut scope, usize::MAX)?;
-    file.enums().try_for_each(|enumeration| out.print_enum(&enumeration))?;
-    file.services().try_for_each(|service| out.print_service(&service))?;
+    file.enums()
+        .try_for_each(|enumeration| out.print_enum(&enumeration))?;
+    file.services()
+        .try_for_each(|service| out.print_service(&service))?;
     Ok(out.text)
 }
 
@@ -99,10 +115,14 @@ impl<'a> PendingDeclarations<'a> {
         let mut next_position = 0;
         let fields = fields.iter().map(FieldDescriptor::field_descriptor_proto);
 
-        for field in
-            fields.chain(extensions.iter().map(ExtensionDescriptor::field_descriptor_proto))
-        {
-            let Some((position, (child, _))) = children.get(field.type_name()) else { continue };
+        for field in fields.chain(
+            extensions
+                .iter()
+                .map(ExtensionDescriptor::field_descriptor_proto),
+        ) {
+            let Some((position, (child, _))) = children.get(field.type_name()) else {
+                continue;
+            };
             // An entry that is out of order stays a message with the option `map_entry`.
             if field.r#type() == Type::Group
                 || (*position >= next_position && is_plain_map(field, child))
@@ -118,11 +138,17 @@ impl<'a> PendingDeclarations<'a> {
 
         let mut messages: Vec<_> = children.into_values().collect();
         messages.sort_by_key(|&(position, _)| position);
-        PendingDeclarations { messages: messages.into(), inline_messages: inline, extensions }
+        PendingDeclarations {
+            messages: messages.into(),
+            inline_messages: inline,
+            extensions,
+        }
     }
 
     fn inline_position(&self, field: &str) -> Option<usize> {
-        self.inline_messages.get(field).map(|&(position, _)| position)
+        self.inline_messages
+            .get(field)
+            .map(|&(position, _)| position)
     }
 }
 
@@ -132,20 +158,31 @@ fn is_plain_map(field: &FieldDescriptorProto, entry: &MessageDescriptor) -> bool
         && field.label() == Label::Repeated
         && field.extendee.is_none()
         && entry.name() == camel_case(&format!("_{}Entry", field.name()))
-        && entry.fields().zip(["key", "value"]).all(|(field, name)| field.name() == name)
+        && entry
+            .fields()
+            .zip(["key", "value"])
+            .all(|(field, name)| field.name() == name)
         && entry.descriptor_proto().nested_type.is_empty()
         && entry.descriptor_proto().enum_type.is_empty()
 }
 
 fn type_name(field: &FieldDescriptorProto) -> String {
     match field.type_name() {
-        "" => field.r#type().as_str_name().trim_start_matches("TYPE_").to_ascii_lowercase(),
+        "" => field
+            .r#type()
+            .as_str_name()
+            .trim_start_matches("TYPE_")
+            .to_ascii_lowercase(),
         name => name.to_owned(),
     }
 }
 
 fn bracket_options(options: &[String]) -> String {
-    if options.is_empty() { String::new() } else { format!(" [{}]", options.join(", ")) }
+    if options.is_empty() {
+        String::new()
+    } else {
+        format!(" [{}]", options.join(", "))
+    }
 }
 
 /// Prints a range of numbers. `end` is inclusive, and appears as `max` from that value on.
@@ -166,7 +203,8 @@ struct Printer {
 
 impl Printer {
     fn line(&mut self, line: &str) -> PrintResult {
-        self.text.extend(std::iter::repeat_n("  ", self.depth).chain([line, "\n"]));
+        self.text
+            .extend(std::iter::repeat_n("  ", self.depth).chain([line, "\n"]));
         check_printed_length(self.text.len())
     }
 
@@ -222,7 +260,11 @@ impl Printer {
         scope: &mut PendingDeclarations<'_>,
         end: usize,
     ) -> PrintResult {
-        while scope.messages.front().is_some_and(|&(position, _)| position < end) {
+        while scope
+            .messages
+            .front()
+            .is_some_and(|&(position, _)| position < end)
+        {
             if let Some((_, child)) = scope.messages.pop_front() {
                 self.print_block(&format!("message {}", child.0.name()), |out| {
                     out.print_message_body(&child)
@@ -237,13 +279,18 @@ impl Printer {
         self.print_options(&message.options())?;
         let mut fields: Vec<_> = declared_fields(message).collect();
         // Field 3 of `DescriptorProto` holds its nested messages.
-        let children = message.child_messages().zip(wire::embedded_messages(encoded, 3));
+        let children = message
+            .child_messages()
+            .zip(wire::embedded_messages(encoded, 3));
         let mut scope = PendingDeclarations::new(children, &fields, message.child_extensions());
 
         // Maps and groups define messages, whose positions have to stay.
-        let inline_fields =
-            fields.iter().filter(|field| scope.inline_position(field.name()).is_some());
-        let can_sort_fields = inline_fields.clone().all(|field| real_oneof(field).is_none())
+        let inline_fields = fields
+            .iter()
+            .filter(|field| scope.inline_position(field.name()).is_some());
+        let can_sort_fields = inline_fields
+            .clone()
+            .all(|field| real_oneof(field).is_none())
             && inline_fields.map(FieldDescriptor::number).is_sorted();
         if self.order == FieldOrder::ByNumber && can_sort_fields {
             fields.sort_by_key(FieldDescriptor::number);
@@ -260,8 +307,9 @@ impl Printer {
             if self.order == FieldOrder::ByNumber && can_sort_fields {
                 members.sort_by_key(FieldDescriptor::number);
             }
-            if let Some(position) =
-                members.iter().find_map(|member| scope.inline_position(member.name()))
+            if let Some(position) = members
+                .iter()
+                .find_map(|member| scope.inline_position(member.name()))
             {
                 self.print_declarations_before(&mut scope, position)?;
             }
@@ -283,7 +331,9 @@ impl Printer {
 
         self.print_ranges(message, encoded)?;
         self.print_declarations_before(&mut scope, usize::MAX)?;
-        message.child_enums().try_for_each(|enumeration| self.print_enum(&enumeration))
+        message
+            .child_enums()
+            .try_for_each(|enumeration| self.print_enum(&enumeration))
     }
 
     /// Prints the `extensions` and `reserved` statements of a Protobuf message. `encoded` is its encoded `DescriptorProto`.
@@ -293,29 +343,43 @@ impl Printer {
         let numbers =
             |start, end: i32| format_range(start, end.saturating_sub(1), FIELD_NUMBER_MAX);
         // Only the encoded descriptor has the custom options of a range: field 5 holds the extension ranges, and their field 3 the options.
-        for (extension_range, encoded) in
-            proto.extension_range.iter().zip(wire::embedded_messages(encoded, 5))
+        for (extension_range, encoded) in proto
+            .extension_range
+            .iter()
+            .zip(wire::embedded_messages(encoded, 5))
         {
-            let options = wire::embedded_messages(encoded, 3).next().and_then(|bytes| {
-                let name = "google.protobuf.ExtensionRangeOptions";
-                let kind = message.parent_pool().get_message_by_name(name);
-                let kind = kind
-                    .or_else(|| prost_reflect::DescriptorPool::global().get_message_by_name(name));
-                DynamicMessage::decode(kind?, bytes).ok()
-            });
+            let options = wire::embedded_messages(encoded, 3)
+                .next()
+                .and_then(|bytes| {
+                    let name = "google.protobuf.ExtensionRangeOptions";
+                    let kind = message.parent_pool().get_message_by_name(name);
+                    let kind = kind.or_else(|| {
+                        prost_reflect::DescriptorPool::global().get_message_by_name(name)
+                    });
+                    DynamicMessage::decode(kind?, bytes).ok()
+                });
 
-            let options =
-                options.as_ref().map(options::format_options).transpose()?.unwrap_or_default();
+            let options = options
+                .as_ref()
+                .map(options::format_options)
+                .transpose()?
+                .unwrap_or_default();
             // The parser takes options only after a range with both ends.
             let numbers = match numbers(extension_range.start(), extension_range.end()) {
                 one if !options.is_empty() && !one.contains(' ') => format!("{one} to {one}"),
                 other => other,
             };
-            self.line(&format!("extensions {numbers}{};", bracket_options(&options)))?;
+            self.line(&format!(
+                "extensions {numbers}{};",
+                bracket_options(&options)
+            ))?;
         }
 
         self.print_reserved(
-            proto.reserved_range.iter().map(|reserved| numbers(reserved.start(), reserved.end())),
+            proto
+                .reserved_range
+                .iter()
+                .map(|reserved| numbers(reserved.start(), reserved.end())),
             &proto.reserved_name,
         )
     }
@@ -340,11 +404,13 @@ impl Printer {
         let name = field.name();
         let number = field.number();
         let mut option_texts =
-            Vec::from_iter(check::canonical_default(field).map(|value| match field.r#type() {
-                Type::String => format!("default = {}", quote(&value)),
-                Type::Bytes => format!("default = \"{value}\""),
-                _ => format!("default = {value}"),
-            }));
+            Vec::from_iter(
+                check::canonical_default(field).map(|value| match field.r#type() {
+                    Type::String => format!("default = {}", quote(&value)),
+                    Type::Bytes => format!("default = \"{value}\""),
+                    _ => format!("default = {value}"),
+                }),
+            );
         if field.json_name() != camel_case(name) {
             option_texts.push(format!("json_name = {}", quote(field.json_name())));
         }
@@ -365,13 +431,24 @@ impl Printer {
                 self.print_block(&head, |out| out.print_message_body(child))
             }
             Some((_, (entry, _))) => {
-                let types: Vec<_> = entry.descriptor_proto().field.iter().map(type_name).collect();
-                self.line(&format!("map<{}> {name} = {number}{options};", types.join(", ")))
+                let types: Vec<_> = entry
+                    .descriptor_proto()
+                    .field
+                    .iter()
+                    .map(type_name)
+                    .collect();
+                self.line(&format!(
+                    "map<{}> {name} = {number}{options};",
+                    types.join(", ")
+                ))
             }
             None if field.r#type() == Type::Group => Err(InvalidSchema(format!(
                 "the message of the group {name} is not declared beside it"
             ))),
-            None => self.line(&format!("{label}{} {name} = {number}{options};", type_name(field))),
+            None => self.line(&format!(
+                "{label}{} {name} = {number}{options};",
+                type_name(field)
+            )),
         }
     }
 
@@ -380,8 +457,10 @@ impl Printer {
         let proto = enumeration.enum_descriptor_proto();
         self.print_block(&format!("enum {}", proto.name()), |out| {
             out.print_options(&enumeration.options())?;
-            for value in
-                proto.value.iter().filter_map(|value| enumeration.get_value_by_name(value.name()))
+            for value in proto
+                .value
+                .iter()
+                .filter_map(|value| enumeration.get_value_by_name(value.name()))
             {
                 let options = bracket_options(&options::format_options(&value.options())?);
                 out.line(&format!("{} = {}{options};", value.name(), value.number()))?;

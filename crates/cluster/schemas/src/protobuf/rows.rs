@@ -11,7 +11,10 @@ use crate::table::{Cell, Column, ColumnType};
 
 pub(super) fn columns(message: &MessageDescriptor) -> Vec<Column> {
     if message.fields().len() == 0 {
-        return vec![Column { name: "value".to_owned(), kind: ColumnType::Json }];
+        return vec![Column {
+            name: "value".to_owned(),
+            kind: ColumnType::Json,
+        }];
     }
     declared_fields(message)
         .map(|field| Column {
@@ -51,7 +54,9 @@ pub(super) fn has_nanoseconds(message: &MessageDescriptor, body: &[u8]) -> bool 
     // Field 2 of a `Timestamp` is `nanos`.
     let has_sub_micros = |part: (u32, WireValue<'_>)| matches!(part, (2, WireValue::Varint(nanos)) if nanos % 1_000 != 0);
     wire::fields(body).any(|(number, raw)| {
-        let WireValue::Bytes(inner) = raw else { return false };
+        let WireValue::Bytes(inner) = raw else {
+            return false;
+        };
         message.get_field(number).is_some_and(is_timestamp)
             && wire::fields(inner).any(has_sub_micros)
     })
@@ -60,8 +65,12 @@ pub(super) fn has_nanoseconds(message: &MessageDescriptor, body: &[u8]) -> bool 
 /// Whether the encoded message `body` has a field that its schema does not name, at any depth. A message that nests too deep to check counts as having one.
 pub(super) fn has_unknown_fields(message: &MessageDescriptor, body: &[u8], depth: usize) -> bool {
     wire::fields(body).any(|(number, raw)| {
-        let Some(field) = message.get_field(number) else { return true };
-        let (WireValue::Bytes(inner) | WireValue::Group(inner)) = raw else { return false };
+        let Some(field) = message.get_field(number) else {
+            return true;
+        };
+        let (WireValue::Bytes(inner) | WireValue::Group(inner)) = raw else {
+            return false;
+        };
         field.kind().as_message().is_some_and(|nested| {
             depth >= crate::limits::DEPTH_MAX || has_unknown_fields(nested, inner, depth + 1)
         })
@@ -75,13 +84,19 @@ pub(super) fn decode_row(
     body: &[u8],
 ) -> Result<Vec<Cell>, ValidationError> {
     if message.fields().len() == 0 {
-        return Ok(vec![Cell::Text(decoder.decode_message(message, &[body], 0)?.to_string())]);
+        return Ok(vec![Cell::Text(
+            decoder.decode_message(message, &[body], 0)?.to_string(),
+        )]);
     }
     let fields = decoder.collect_fields(message, &[body])?;
     declared_fields(message)
         .map(|field| {
-            decode_cell(decoder, &FieldInfo::from(&field), fields.get(field.number()))
-                .map_err(|error| prefix_path(field.name(), error))
+            decode_cell(
+                decoder,
+                &FieldInfo::from(&field),
+                fields.get(field.number()),
+            )
+            .map_err(|error| prefix_path(field.name(), error))
         })
         .collect()
 }
@@ -96,14 +111,23 @@ fn decode_cell(
         return Ok(Cell::Null);
     }
     if column_type(field_info) == ColumnType::Json {
-        return Ok(Cell::Text(decoder.decode_field(field_info, wire_values, 0)?.to_string()));
+        return Ok(Cell::Text(
+            decoder
+                .decode_field(field_info, wire_values, 0)?
+                .to_string(),
+        ));
     }
 
     let Kind::Message(message) = &field_info.kind else {
-        return Ok(match (decoder.decode_scalar(field_info, wire_values)?, &field_info.kind) {
-            (Cell::Int(number), Kind::Enum(_)) => Cell::Text(number.to_string()),
-            (cell, _) => cell,
-        });
+        return Ok(
+            match (
+                decoder.decode_scalar(field_info, wire_values)?,
+                &field_info.kind,
+            ) {
+                (Cell::Int(number), Kind::Enum(_)) => Cell::Text(number.to_string()),
+                (cell, _) => cell,
+            },
+        );
     };
 
     let fields = decoder.collect_fields(message, &message_bodies(field_info, wire_values)?)?;

@@ -13,7 +13,12 @@ pub(super) fn sanitize(text: &str) -> Result<String, InvalidSchema> {
     let mut rest = text.char_indices().peekable();
     while let Some((position, first)) = rest.next() {
         scan.scan_token(first, &mut rest).map_err(|problem| {
-            let line = text.bytes().take(position).filter(|byte| *byte == b'\n').count() + 1;
+            let line = text
+                .bytes()
+                .take(position)
+                .filter(|byte| *byte == b'\n')
+                .count()
+                + 1;
             InvalidSchema(format!("line {line}: {problem}"))
         })?;
     }
@@ -65,14 +70,19 @@ impl Scanner {
             _ if is_word_char(first) => self.scan_word(start, rest)?,
             '#' => return Err("a comment starts with //, not with #".to_owned()),
             '!'..='~' => self.scan_punctuation(first)?,
-            _ => return Err(format!("U+{:04X} is outside a string or comment", u32::from(first))),
+            _ => {
+                return Err(format!(
+                    "U+{:04X} is outside a string or comment",
+                    u32::from(first)
+                ));
+            }
         }
 
         self.previous_token_start = Some(first);
         // The parser copies the options of `extensions 1, 2, 3 [...]` for each range, so each token in them counts that often.
-        self.copied_bytes += self
-            .option_copies
-            .map_or(0, |(copies, _)| copies.saturating_mul(self.out.len() - start));
+        self.copied_bytes += self.option_copies.map_or(0, |(copies, _)| {
+            copies.saturating_mul(self.out.len() - start)
+        });
         if self.copied_bytes > COPIED_BYTES_MAX {
             return Err("too many extension ranges share their options".to_owned());
         }
@@ -101,7 +111,8 @@ impl Scanner {
             if char.is_ascii() || escaped {
                 self.out.push(char);
             } else {
-                self.out.push_str(&escape(char.encode_utf8(&mut [0; 4]).as_bytes()));
+                self.out
+                    .push_str(&escape(char.encode_utf8(&mut [0; 4]).as_bytes()));
             }
             if char == quote && !escaped {
                 return Ok(());
@@ -122,7 +133,11 @@ impl Scanner {
         let word = self.out.get(start..).unwrap_or_default();
         // A word after a dot continues the qualified name before it.
         self.name_bytes = word.len()
-            + if self.previous_token_start == Some('.') { self.name_bytes + 1 } else { 0 };
+            + if self.previous_token_start == Some('.') {
+                self.name_bytes + 1
+            } else {
+                0
+            };
         match word {
             "edition" if self.previous_token_start.is_none() => {
                 return Err(EDITIONS_UNSUPPORTED.to_owned());
@@ -179,8 +194,10 @@ impl Scanner {
                 if self.expected_closers.pop() != Some(symbol) {
                     return Err(format!("'{symbol}' does not close the last open bracket"));
                 }
-                self.option_value_depth.take_if(|began| *began == self.expected_closers.len());
-                self.option_copies.take_if(|(_, began)| *began == self.expected_closers.len());
+                self.option_value_depth
+                    .take_if(|began| *began == self.expected_closers.len());
+                self.option_copies
+                    .take_if(|(_, began)| *began == self.expected_closers.len());
             }
             _ => {}
         }

@@ -38,7 +38,10 @@ fn the_order_of_fields_does_not_change_the_normalized_text() {
         normalized("bool a = 1; map<bool, bool> b = 2; oneof o { bool d = 3; bool c = 4; }"),
     );
     let maps = normalized("map<bool, bool> b = 2; message N {} map<bool, bool> a = 1;");
-    assert!(maps.find("b = 2") < maps.find("message N"), "a message has moved: {maps}");
+    assert!(
+        maps.find("b = 2") < maps.find("message N"),
+        "a message has moved: {maps}"
+    );
 }
 
 #[test]
@@ -47,8 +50,11 @@ fn a_row_is_not_whole_without_the_nanoseconds_of_a_timestamp() {
     for (fraction, is_whole) in [("000001", true), ("000000001", false)] {
         let value = json!({"t": format!("9999-12-31T23:59:59.{fraction}Z")});
         assert_eq!(
-            schema
-                .is_row_lossless(&schema.encode(&value, None, &RoundedNumbers::default()).unwrap()),
+            schema.is_row_lossless(
+                &schema
+                    .encode(&value, None, &RoundedNumbers::default())
+                    .unwrap()
+            ),
             is_whole
         );
     }
@@ -64,7 +70,9 @@ fn a_row_is_not_whole_without_the_fields_of_a_newer_schema() {
         (json!({"b": true}), false),
         (json!({"inner": {"b": true}}), false),
     ] {
-        let payload = new.encode(&value, None, &RoundedNumbers::default()).unwrap();
+        let payload = new
+            .encode(&value, None, &RoundedNumbers::default())
+            .unwrap();
         assert_eq!(old.is_row_lossless(&payload), is_whole, "{value}");
     }
 }
@@ -73,21 +81,38 @@ fn a_row_is_not_whole_without_the_fields_of_a_newer_schema() {
 fn payloads_go_both_ways() {
     let schema = parse(PROTO3);
     let value = json!({"m": {"k": 0}, "big_n": "-5", "t": "1970-01-01T00:00:01Z", "f": [0.1]});
-    let payload = schema.encode(&value, None, &RoundedNumbers::default()).unwrap();
+    let payload = schema
+        .encode(&value, None, &RoundedNumbers::default())
+        .unwrap();
     assert_eq!(schema.decode(&payload).unwrap(), value);
 
     let row = schema.decode_row(&payload).unwrap();
-    assert_eq!(row[1..5], [Cell::Long(-5), Cell::Null, Cell::Null, Cell::Long(1_000_000)]);
     assert_eq!(
-        schema.encode(&json!({"bigN": 1}), None, &RoundedNumbers::default()).unwrap(),
+        row[1..5],
+        [
+            Cell::Long(-5),
+            Cell::Null,
+            Cell::Null,
+            Cell::Long(1_000_000)
+        ]
+    );
+    assert_eq!(
+        schema
+            .encode(&json!({"bigN": 1}), None, &RoundedNumbers::default())
+            .unwrap(),
         [0, 16, 2]
     );
     assert_eq!(
-        schema.encode(&json!({}), Some("M.B"), &RoundedNumbers::default()).unwrap(),
+        schema
+            .encode(&json!({}), Some("M.B"), &RoundedNumbers::default())
+            .unwrap(),
         [4, 0, 4]
     );
     assert_eq!(
-        schema.encode(&json!({"f": [1, "x"]}), None, &RoundedNumbers::default()).unwrap_err().path,
+        schema
+            .encode(&json!({"f": [1, "x"]}), None, &RoundedNumbers::default())
+            .unwrap_err()
+            .path,
         "f[1]"
     );
 }
@@ -108,8 +133,10 @@ fn an_extension_range_of_one_number_can_have_options() {
     let identity = |range| {
         let option = "extend google.protobuf.ExtensionRangeOptions { optional bool o = 1000; }";
         let import = "import \"google/protobuf/descriptor.proto\";";
-        parse(&format!("{import} {option} message M {{ extensions {range} [(o) = true]; }}"))
-            .identity()
+        parse(&format!(
+            "{import} {option} message M {{ extensions {range} [(o) = true]; }}"
+        ))
+        .identity()
     };
     assert_eq!(identity("5"), identity("5 to 5"));
     assert_eq!(identity("1 to 2, 0x5"), identity("1 to 2, 5 to 5"));
@@ -118,25 +145,54 @@ fn an_extension_range_of_one_number_can_have_options() {
 #[test]
 fn each_rule_has_its_name() {
     let check = |reader: &str, writer: &str, rules: &[&str]| {
-        let found =
-            parse(reader).incompatibilities(&parse(writer), &mut WorkBudget::default()).unwrap();
-        assert_eq!(found.iter().map(|it| it.rule).collect::<Vec<_>>(), rules, "{reader}");
+        let found = parse(reader)
+            .incompatibilities(&parse(writer), &mut WorkBudget::default())
+            .unwrap();
+        assert_eq!(
+            found.iter().map(|it| it.rule).collect::<Vec<_>>(),
+            rules,
+            "{reader}"
+        );
     };
-    check("package a; message M {}", "message M {}", &["PACKAGE_CHANGED"]);
+    check(
+        "package a; message M {}",
+        "message M {}",
+        &["PACKAGE_CHANGED"],
+    );
     check("message N {}", "message M {}", &["MESSAGE_REMOVED"]);
 
     let one = "oneof o { bool a = 1; }";
     let both = "oneof o { bool a = 1; bool b = 2; }";
     for (reader, writer, rule) in [
         ("optional int64 b = 1;", "optional bool a = 1;", None),
-        ("optional sint32 a = 1;", "optional int32 a = 1;", Some("FIELD_SCALAR_KIND_CHANGED")),
-        ("optional M a = 1;", "optional bytes a = 1;", Some("FIELD_KIND_CHANGED")),
-        ("optional M a = 1;", "optional N a = 1;", Some("FIELD_NAMED_TYPE_CHANGED")),
-        ("repeated bool a = 1;", "optional bool a = 1;", Some("FIELD_NUMERIC_LABEL_CHANGED")),
+        (
+            "optional sint32 a = 1;",
+            "optional int32 a = 1;",
+            Some("FIELD_SCALAR_KIND_CHANGED"),
+        ),
+        (
+            "optional M a = 1;",
+            "optional bytes a = 1;",
+            Some("FIELD_KIND_CHANGED"),
+        ),
+        (
+            "optional M a = 1;",
+            "optional N a = 1;",
+            Some("FIELD_NAMED_TYPE_CHANGED"),
+        ),
+        (
+            "repeated bool a = 1;",
+            "optional bool a = 1;",
+            Some("FIELD_NUMERIC_LABEL_CHANGED"),
+        ),
         ("required bool a = 1;", "", Some("REQUIRED_FIELD_ADDED")),
         ("", "required bool a = 1;", Some("REQUIRED_FIELD_REMOVED")),
         (one, both, Some("ONEOF_FIELD_REMOVED")),
-        (both, "optional bool a = 1; optional bool b = 2;", Some("MULTIPLE_FIELDS_MOVED_TO_ONEOF")),
+        (
+            both,
+            "optional bool a = 1; optional bool b = 2;",
+            Some("MULTIPLE_FIELDS_MOVED_TO_ONEOF"),
+        ),
         (
             both,
             "oneof o { bool a = 1; } optional bool b = 2;",
@@ -164,22 +220,43 @@ fn deep_and_long_input_fits_a_small_stack() {
         let deep = (0..99).fold(json!({}), |inner, _| json!({"m": inner}));
         assert_eq!(
             schema
-                .decode(&schema.encode(&deep, None, &RoundedNumbers::default()).unwrap())
+                .decode(
+                    &schema
+                        .encode(&deep, None, &RoundedNumbers::default())
+                        .unwrap()
+                )
                 .unwrap(),
             deep
         );
-        assert!(schema.encode(&json!({"m": deep}), None, &RoundedNumbers::default()).is_err());
+        assert!(
+            schema
+                .encode(&json!({"m": deep}), None, &RoundedNumbers::default())
+                .is_err()
+        );
 
-        parse(&format!("option java_package = \"{}\";", "é".repeat(400_000)));
+        parse(&format!(
+            "option java_package = \"{}\";",
+            "é".repeat(400_000)
+        ));
         for filler in ["a", " ", "\\n"] {
             let long = filler.repeat(100_000);
             parse(&format!(
                 "import \"confluent/meta.proto\"; /*{long}*/ option (confluent.file_meta) = {{ doc: \"{long}\" }};"
             ));
         }
-        assert!(Schema::parse("edition = \"2023\";", &[]).unwrap_err().0.contains("editions"));
+        assert!(
+            Schema::parse("edition = \"2023\";", &[])
+                .unwrap_err()
+                .0
+                .contains("editions")
+        );
     };
-    std::thread::Builder::new().stack_size(2 << 20).spawn(run).unwrap().join().unwrap();
+    std::thread::Builder::new()
+        .stack_size(2 << 20)
+        .spawn(run)
+        .unwrap()
+        .join()
+        .unwrap();
 }
 
 #[test]
@@ -191,7 +268,10 @@ fn a_mangled_descriptor_is_refused_or_has_a_stable_text() {
         mangled[position] ^= flip;
         if let Ok(schema) = Schema::parse(&super::STANDARD.encode(mangled), &[]) {
             assert_eq!(parse(&schema.text()).identity(), schema.identity());
-            assert_eq!(parse(&schema.normalized()).normalized(), schema.normalized());
+            assert_eq!(
+                parse(&schema.normalized()).normalized(),
+                schema.normalized()
+            );
         }
     }
 }

@@ -34,7 +34,10 @@ impl<'a> Reader<'a> {
                 return Ok(value);
             }
         }
-        Err(ValidationError::at_path("", "a varint has more than 10 bytes"))
+        Err(ValidationError::at_path(
+            "",
+            "a varint has more than 10 bytes",
+        ))
     }
 
     fn read_array<const N: usize>(&mut self) -> Result<[u8; N], ValidationError> {
@@ -61,7 +64,10 @@ impl<'a> Reader<'a> {
         let tag = self.read_varint()?;
         match u32::try_from(tag).map(|tag| tag >> 3) {
             Ok(number @ 1..) => Ok((number, tag & 7)),
-            _ => Err(ValidationError::at_path("", format_args!("{} is no field number", tag >> 3))),
+            _ => Err(ValidationError::at_path(
+                "",
+                format_args!("{} is no field number", tag >> 3),
+            )),
         }
     }
 
@@ -72,7 +78,10 @@ impl<'a> Reader<'a> {
             1 => WireValue::Fixed64(u64::from_le_bytes(self.read_array()?)),
             2 => {
                 let length = usize::try_from(self.read_varint()?).map_err(|_| truncated_error())?;
-                let (head, rest) = self.0.split_at_checked(length).ok_or_else(truncated_error)?;
+                let (head, rest) = self
+                    .0
+                    .split_at_checked(length)
+                    .ok_or_else(truncated_error)?;
                 self.0 = rest;
                 WireValue::Bytes(head)
             }

@@ -9,8 +9,14 @@ use crate::tls;
 
 /// The schemes of rustls, each with the same algorithm in rcgen.
 static SCHEMES: [(SignatureScheme, &SignatureAlgorithm); 4] = [
-    (SignatureScheme::ECDSA_NISTP256_SHA256, &rcgen::PKCS_ECDSA_P256_SHA256),
-    (SignatureScheme::ECDSA_NISTP384_SHA384, &rcgen::PKCS_ECDSA_P384_SHA384),
+    (
+        SignatureScheme::ECDSA_NISTP256_SHA256,
+        &rcgen::PKCS_ECDSA_P256_SHA256,
+    ),
+    (
+        SignatureScheme::ECDSA_NISTP384_SHA384,
+        &rcgen::PKCS_ECDSA_P384_SHA384,
+    ),
     (SignatureScheme::ED25519, &rcgen::PKCS_ED25519),
     (SignatureScheme::RSA_PKCS1_SHA256, &rcgen::PKCS_RSA_SHA256),
 ];
@@ -33,7 +39,9 @@ impl Signer {
         let (_, parsed) = x509_parser::parse_x509_certificate(certificate)
             .map_err(with_context("a certificate is malformed"))?;
         if key.public_key().as_deref() != Some(parsed.public_key().raw) {
-            return Err(SetupError("its first certificate does not belong to its key".to_owned()));
+            return Err(SetupError(
+                "its first certificate does not belong to its key".to_owned(),
+            ));
         }
 
         // rustls would accept what such an authority issues, but OpenSSL and Java would not.
@@ -44,16 +52,24 @@ impl Signer {
             return Err(SetupError("its key usage lacks keyCertSign".to_owned()));
         }
         if !matches!(parsed.name_constraints(), Ok(None)) {
-            return Err(SetupError("it has name constraints, which nodes cannot meet".to_owned()));
+            return Err(SetupError(
+                "it has name constraints, which nodes cannot meet".to_owned(),
+            ));
         }
 
         for (scheme, algorithm) in SCHEMES {
             if let Some(signer) = key.choose_scheme(&[scheme]) {
                 let public_key = parsed.public_key().subject_public_key.data.to_vec();
-                return Ok(Signer { signer, algorithm, public_key });
+                return Ok(Signer {
+                    signer,
+                    algorithm,
+                    public_key,
+                });
             }
         }
-        Err(SetupError("its key is not one of RSA, P-256, P-384 or Ed25519".to_owned()))
+        Err(SetupError(
+            "its key is not one of RSA, P-256, P-384 or Ed25519".to_owned(),
+        ))
     }
 }
 
@@ -69,7 +85,9 @@ impl PublicKeyData for Signer {
 
 impl SigningKey for Signer {
     fn sign(&self, message: &[u8]) -> Result<Vec<u8>, rcgen::Error> {
-        self.signer.sign(message).map_err(|_| rcgen::Error::RemoteKeyError)
+        self.signer
+            .sign(message)
+            .map_err(|_| rcgen::Error::RemoteKeyError)
     }
 }
 
@@ -87,7 +105,9 @@ mod tests {
 
         let certificate = parameters.self_signed(&key).unwrap();
         let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
-        Signer::new(key, certificate.der()).err().map(|error| error.to_string())
+        Signer::new(key, certificate.der())
+            .err()
+            .map(|error| error.to_string())
     }
 
     #[test]

@@ -48,8 +48,10 @@ impl SecurityGuard {
         if let Some(keyring) = &listener.keyring {
             let admitted = Box::pin(self.admit_with_tls(listener, keyring, stream, address)).await;
             // Only TLS errors are logged, and not health probes that just open the port.
-            if let Some(error) =
-                admitted.as_ref().err().filter(|error| error.kind() == io::ErrorKind::InvalidData)
+            if let Some(error) = admitted
+                .as_ref()
+                .err()
+                .filter(|error| error.kind() == io::ErrorKind::InvalidData)
             {
                 tracing::debug!(%address, %error, "TLS handshake failed");
                 self.audit_event(
@@ -63,7 +65,10 @@ impl SecurityGuard {
 
         if self.treats_all_peers_as_nodes(listener) {
             caller.authentication = Authentication::Node;
-        } else if !self.throttle_connection(listener.rate_limit_default(), address).await {
+        } else if !self
+            .throttle_connection(listener.rate_limit_default(), address)
+            .await
+        {
             return None;
         }
         Some(AdmittedConnection {
@@ -85,21 +90,31 @@ impl SecurityGuard {
         let incoming = IncomingHandshake::read(stream).await?;
         let tls_configs = keyring.tls_configs.load_full();
         let claims_to_be_node = listener.is_inter_broker && incoming.offers_alpn(tls::ALPN_NODE);
-        let node_configs = if claims_to_be_node { tls_configs.for_nodes.as_ref() } else { None };
+        let node_configs = if claims_to_be_node {
+            tls_configs.for_nodes.as_ref()
+        } else {
+            None
+        };
 
         // Connection quotas do not apply to nodes, which must always be able to reach each other.
         if node_configs.is_none()
-            && !self.throttle_connection(listener.rate_limit_default(), address).await
+            && !self
+                .throttle_connection(listener.rate_limit_default(), address)
+                .await
         {
             return Ok(None);
         }
 
         let wants_to_join = listener.is_inter_broker && incoming.offers_alpn(tls::ALPN_JOIN);
         if wants_to_join && let Some(authority) = self.authority.load_full() {
-            let stream =
-                incoming.accept(tls_configs.without_client_auth.clone()).await?.into_stream(None);
+            let stream = incoming
+                .accept(tls_configs.without_client_auth.clone())
+                .await?
+                .into_stream(None);
             if !authority.serve_join_request(&self.env, stream).await? {
-                return Err(invalid("the token for joining is wrong or has expired".to_owned()));
+                return Err(invalid(
+                    "the token for joining is wrong or has expired".to_owned(),
+                ));
             }
             self.audit_change(
                 &self.anonymous(address),
@@ -130,11 +145,18 @@ impl SecurityGuard {
         let subject = &certificate.subject;
         let user = keyring.principal_mapping.user_of(&certificate.subject);
         let caller = if node_configs.is_some() {
-            self.admit_node(listener, keyring, &certificate).map_err(invalid)?;
-            Caller::new(user.as_ref().unwrap_or(subject), address, Authentication::Node)
+            self.admit_node(listener, keyring, &certificate)
+                .map_err(invalid)?;
+            Caller::new(
+                user.as_ref().unwrap_or(subject),
+                address,
+                Authentication::Node,
+            )
         } else {
             let user = user.ok_or_else(|| {
-                invalid(format!("no rule in ssl.principal.mapping.rules matches '{subject}'"))
+                invalid(format!(
+                    "no rule in ssl.principal.mapping.rules matches '{subject}'"
+                ))
             })?;
             let chain = chain.iter().filter_map(|der| Certificate::parse(der).ok());
             let issuers = chain.map(|chain_entry| chain_entry.issuer).collect();
@@ -142,7 +164,11 @@ impl SecurityGuard {
         };
 
         self.audit_certificate_login(&caller, &listener.settings.name, &certificate);
-        Ok(Some(AdmittedConnection { stream, caller, needs_login }))
+        Ok(Some(AdmittedConnection {
+            stream,
+            caller,
+            needs_login,
+        }))
     }
 
     /// Whether every peer on this listener counts as a node. As in Kafka, that is so if the inter-broker listener has neither TLS nor authentication, and `User:ANONYMOUS` is a super user.
@@ -156,7 +182,11 @@ impl SecurityGuard {
 
     /// Checks that nodes can authenticate each other on the inter-broker listener. The error says which setting to change.
     pub fn check_inter_broker_authentication(&self) -> Result<(), SetupError> {
-        let Some(listener) = self.listeners.iter().find(|listener| listener.is_inter_broker) else {
+        let Some(listener) = self
+            .listeners
+            .iter()
+            .find(|listener| listener.is_inter_broker)
+        else {
             return Ok(());
         };
         let advice = match &listener.keyring {

@@ -46,7 +46,10 @@ impl SecurityGuard {
     pub fn rejected_certificates(&self) -> Vec<RejectedCertificate> {
         let rejected = self.listeners.iter().filter_map(|listener| {
             let reason = listener.keyring.as_ref()?.rejection.lock().clone()?;
-            Some(RejectedCertificate { listener: listener.settings.name.clone(), reason })
+            Some(RejectedCertificate {
+                listener: listener.settings.name.clone(),
+                reason,
+            })
         });
         rejected.collect()
     }
@@ -54,7 +57,10 @@ impl SecurityGuard {
     /// Says why the key `key_id` must not be revoked: it is a CA's, or this node needs it and cannot replace it. `None` if it may be.
     #[must_use]
     pub fn reason_not_to_revoke(&self, key_id: &str) -> Option<&'static str> {
-        if self.keyrings().any(|keyring| keyring.has_authority_with_key(key_id)) {
+        if self
+            .keyrings()
+            .any(|keyring| keyring.has_authority_with_key(key_id))
+        {
             return Some(
                 "That is the key of a CA, which cannot be revoked. Replace the CA instead.",
             );
@@ -67,22 +73,28 @@ impl SecurityGuard {
     /// The principals that a certificate with this subject logs in as. Each listener has its own mapping rules.
     #[must_use]
     pub fn principals_of_subject(&self, subject: &str) -> Vec<String> {
-        let users =
-            self.keyrings().filter_map(|keyring| keyring.principal_mapping.user_of(subject));
+        let users = self
+            .keyrings()
+            .filter_map(|keyring| keyring.principal_mapping.user_of(subject));
         users.map(|user| access::principal_of(&user)).collect()
     }
 
     /// Replaces this node's key and certificate, if `key_id` is its current key and the cluster's own CA has certified it. Does nothing otherwise. Blocks on the disk.
     pub fn replace_key(&self, key_id: &str) {
-        let Some(authority) = self.authority.load_full() else { return };
+        let Some(authority) = self.authority.load_full() else {
+            return;
+        };
         if self.managed_key_id().as_deref() != Some(key_id) {
             return;
         }
         let check_lock = self.last_certificate_check.lock();
         // `|_| true` treats the old certificate as revoked, which forces the renewal. An error can be ignored: once the key is revoked, the next periodic check tries again and reports it.
-        let _ =
-            authority
-                .renew_if_due(&self.env, &self.security_dir, &self.certificate_hosts, |_| true);
+        let _ = authority.renew_if_due(
+            &self.env,
+            &self.security_dir,
+            &self.certificate_hosts,
+            |_| true,
+        );
         drop(check_lock);
         self.check_certificates();
     }
@@ -111,7 +123,11 @@ impl SecurityGuard {
             || is_new_day
             || has_new_revocations
             || last_check.failure.is_some();
-        let write_result = if should_write { self.update_security_files() } else { Ok(()) };
+        let write_result = if should_write {
+            self.update_security_files()
+        } else {
+            Ok(())
+        };
         let failure = ca_changed.and(write_result).err();
         // Log an error only once, because this check repeats every few seconds.
         if let Some(error) = &failure
@@ -125,21 +141,33 @@ impl SecurityGuard {
             self.update_trusted_cas();
         }
         if is_reloaded || has_new_revocations {
-            let closed: usize = self.keyrings().map(|keyring| keyring.close_untrusted()).sum();
+            let closed: usize = self
+                .keyrings()
+                .map(|keyring| keyring.close_untrusted())
+                .sum();
             if closed > 0 {
-                tracing::info!(closed, "closed connections whose certificates no longer count");
+                tracing::info!(
+                    closed,
+                    "closed connections whose certificates no longer count"
+                );
             }
         }
 
         if is_reloaded || is_new_day {
             self.warn_of_expiry();
         }
-        *last_check = LastCertificateCheck { day, revoked, failure };
+        *last_check = LastCertificateCheck {
+            day,
+            revoked,
+            failure,
+        };
     }
 
     /// Reads the cluster's CA from its file again, and puts it in force if the operator has changed it. Returns whether it has changed.
     pub(super) fn reload_authority(&self) -> Result<bool, SetupError> {
-        let Some(current) = self.authority.load_full() else { return Ok(false) };
+        let Some(current) = self.authority.load_full() else {
+            return Ok(false);
+        };
         let path = self.config.authority_location.clone();
         let on_disk = CertificateAuthority::from_file(
             &self.env,
@@ -149,11 +177,19 @@ impl SecurityGuard {
             return Ok(false);
         }
 
-        let subjects: Vec<_> =
-            on_disk.certificates()?.into_iter().map(|certificate| certificate.subject).collect();
+        let subjects: Vec<_> = on_disk
+            .certificates()?
+            .into_iter()
+            .map(|certificate| certificate.subject)
+            .collect();
         let subjects = subjects.join("; ");
         tracing::info!(authorities = subjects, "the cluster's CA has changed");
-        self.audit_change(&self.local_node_caller(), "ChangeAuthority", &subjects, "done");
+        self.audit_change(
+            &self.local_node_caller(),
+            "ChangeAuthority",
+            &subjects,
+            "done",
+        );
 
         // The key for the fake credentials of unknown users is derived from the CA.
         self.decoy_key.store(Arc::new(super::decoy_key(&on_disk)));
@@ -204,7 +240,9 @@ impl SecurityGuard {
         let authority = self.authority.load_full();
         let mut is_reloaded = false;
         for listener in &self.listeners {
-            let Some(keyring) = &listener.keyring else { continue };
+            let Some(keyring) = &listener.keyring else {
+                continue;
+            };
             let previous_rejection = keyring.rejection.lock().clone();
             is_reloaded |= keyring.reload(
                 &self.env,
@@ -239,7 +277,12 @@ impl SecurityGuard {
 
     /// Logs an error for each of this node's certificates that has expired, and a warning for each that expires soon.
     fn warn_of_expiry(&self) {
-        for Certificate { subject, expires_ms, .. } in self.certificates() {
+        for Certificate {
+            subject,
+            expires_ms,
+            ..
+        } in self.certificates()
+        {
             match expires_ms - self.env.clock.wall_ms() {
                 ..=0 => tracing::error!(subject, "a certificate has expired; replace it"),
                 remaining_ms @ ..EXPIRY_NOTICE_MS => tracing::warn!(

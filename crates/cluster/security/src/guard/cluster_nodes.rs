@@ -19,7 +19,9 @@ pub(super) struct ClusterNodes {
 
 impl std::fmt::Debug for ClusterNodes {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Members").field("at_start", &self.configured_hosts).finish_non_exhaustive()
+        f.debug_struct("Members")
+            .field("at_start", &self.configured_hosts)
+            .finish_non_exhaustive()
     }
 }
 
@@ -44,13 +46,18 @@ impl ClusterNodes {
 
     /// Whether this node is known to be the only member.
     pub(super) fn is_alone(&self) -> bool {
-        self.peer_addresses.get().is_some_and(|addresses| addresses().is_empty())
+        self.peer_addresses
+            .get()
+            .is_some_and(|addresses| addresses().is_empty())
     }
 
     /// The normalized hosts of all known nodes: the current members, and those from this node's config.
     pub(super) fn hosts(&self) -> Vec<String> {
-        let peer_addresses =
-            self.peer_addresses.get().map(|addresses| addresses()).unwrap_or_default();
+        let peer_addresses = self
+            .peer_addresses
+            .get()
+            .map(|addresses| addresses())
+            .unwrap_or_default();
         peer_addresses
             .iter()
             .map(|address| host_of(address))
@@ -66,5 +73,6 @@ fn host_of(address: &str) -> String {
 /// Normalizes a host for comparison: a name to lower case, and an IP address to its standard form without brackets.
 pub(super) fn normalize_host(host: &str) -> String {
     let host = host.trim_matches(['[', ']']);
-    host.parse::<IpAddr>().map_or_else(|_| host.to_lowercase(), |address| address.to_string())
+    host.parse::<IpAddr>()
+        .map_or_else(|_| host.to_lowercase(), |address| address.to_string())
 }

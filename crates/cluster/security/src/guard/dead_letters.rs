@@ -22,16 +22,18 @@ impl AccessDecision {
         let source = Resource::topic(source);
         let target = Resource::topic(target);
         // Only a principal that an ACL on the group or the target names can have these permissions.
-        acls.covering(group).chain(acls.covering(target)).any(|acl| {
-            let subject = (&*acl.principal, sample_address(acl));
-            let is_allowed = |action, resource| {
-                AccessDecision::evaluate(config, acls, subject, action, resource).is_allowed()
-            };
-            is_allowed(Action::AlterConfigs, group)
-                && is_allowed(Action::Write, target)
-                && is_allowed(Action::Read, target)
-                && !is_allowed(Action::Read, source)
-        })
+        acls.covering(group)
+            .chain(acls.covering(target))
+            .any(|acl| {
+                let subject = (&*acl.principal, sample_address(acl));
+                let is_allowed = |action, resource| {
+                    AccessDecision::evaluate(config, acls, subject, action, resource).is_allowed()
+                };
+                is_allowed(Action::AlterConfigs, group)
+                    && is_allowed(Action::Write, target)
+                    && is_allowed(Action::Read, target)
+                    && !is_allowed(Action::Read, source)
+            })
     }
 
     /// Finds an ACL that denies writing the dead-letter topic `target` to a user who may write to `source`. Records do not name their writer, so any record in `source` may be that user's.
@@ -49,12 +51,19 @@ impl AccessDecision {
         // Either ACL may be the one that names the user or the address.
         denials.into_iter().find_map(|denial| {
             acls.covering(source).chain([denial]).find_map(|acl| {
-                let principal_acl = if denial.principal == "User:*" { acl } else { denial };
+                let principal_acl = if denial.principal == "User:*" {
+                    acl
+                } else {
+                    denial
+                };
                 let writer = (&*principal_acl.principal, sample_address(acl));
                 let decision =
                     AccessDecision::evaluate(config, acls, writer, Action::Write, source);
                 let is_writer = decision.is_allowed()
-                    && !matches!(decision, AccessDecision::NotEnforced | AccessDecision::SuperUser);
+                    && !matches!(
+                        decision,
+                        AccessDecision::NotEnforced | AccessDecision::SuperUser
+                    );
                 acls.find_denial(
                     &principal_acl.principal,
                     sample_address(acl),
@@ -69,7 +78,11 @@ impl AccessDecision {
 
 /// A sample address that an ACL applies to. `0.0.0.0` if it applies to any host.
 fn sample_address(acl: &Acl) -> IpAddr {
-    acl.host.split('/').next().and_then(|address| address.parse().ok()).unwrap_or([0; 4].into())
+    acl.host
+        .split('/')
+        .next()
+        .and_then(|address| address.parse().ok())
+        .unwrap_or([0; 4].into())
 }
 
 #[cfg(test)]

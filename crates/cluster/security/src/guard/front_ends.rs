@@ -29,7 +29,11 @@ impl ConnectionInfo {
     /// A connection without TLS.
     #[must_use]
     pub fn new(front_end: FrontEnd, address: IpAddr) -> ConnectionInfo {
-        ConnectionInfo { address: address.to_canonical(), front_end, has_certificate: false }
+        ConnectionInfo {
+            address: address.to_canonical(),
+            front_end,
+            has_certificate: false,
+        }
     }
 }
 
@@ -54,10 +58,16 @@ impl SecurityGuard {
     ) -> io::Result<Stream> {
         let requirements = &self.config.auth_requirements;
         let is_exempt = requirements.exempt.contains(&connection_info.front_end);
-        let mtls_listener = if is_exempt { None } else { requirements.mtls_listener.as_ref() };
+        let mtls_listener = if is_exempt {
+            None
+        } else {
+            requirements.mtls_listener.as_ref()
+        };
         let mtls_keyring =
             mtls_listener.and_then(|name| self.find_listener(name)?.keyring.as_deref());
-        let (stream, _) = self.tls_handshake(mtls_keyring, stream, alpn, connection_info).await?;
+        let (stream, _) = self
+            .tls_handshake(mtls_keyring, stream, alpn, connection_info)
+            .await?;
         Ok(stream)
     }
 
@@ -69,14 +79,21 @@ impl SecurityGuard {
         alpn: &[&[u8]],
         connection_info: &mut ConnectionInfo,
     ) -> io::Result<(Stream, Option<Caller>)> {
-        let listener = self.config.auth_requirements.certificate_login_listener.as_ref();
+        let listener = self
+            .config
+            .auth_requirements
+            .certificate_login_listener
+            .as_ref();
         let Some(keyring) = listener.and_then(|name| self.find_listener(name)?.keyring.as_deref())
         else {
             return Ok((self.accept_tls(stream, alpn, connection_info).await?, None));
         };
-        let (stream, certificate) =
-            self.tls_handshake(Some(keyring), stream, alpn, connection_info).await?;
-        let Some(certificate) = certificate else { return Ok((stream, None)) };
+        let (stream, certificate) = self
+            .tls_handshake(Some(keyring), stream, alpn, connection_info)
+            .await?;
+        let Some(certificate) = certificate else {
+            return Ok((stream, None));
+        };
 
         let Some(user) = keyring.principal_mapping.user_of(&certificate.subject) else {
             return Ok((stream, None));
@@ -96,7 +113,11 @@ impl SecurityGuard {
             }
             Err(error) => {
                 let anonymous = self.anonymous(connection_info.address);
-                self.audit_event(Event::LoginFailed, &anonymous, ["TLS", "", &error.to_string()]);
+                self.audit_event(
+                    Event::LoginFailed,
+                    &anonymous,
+                    ["TLS", "", &error.to_string()],
+                );
                 Err(error)
             }
         }
@@ -123,8 +144,10 @@ impl SecurityGuard {
         let mut config = Arc::unwrap_or_clone(config);
         config.alpn_protocols = alpn.iter().map(|protocol| protocol.to_vec()).collect();
         let handshake = async {
-            let connection =
-                IncomingHandshake::read(stream).await?.accept(Arc::new(config)).await?;
+            let connection = IncomingHandshake::read(stream)
+                .await?
+                .accept(Arc::new(config))
+                .await?;
             match mtls_keyring {
                 Some(keyring) => keyring.admit(connection, PeerRole::Client),
                 None => Ok((connection.into_stream(None), None)),
@@ -166,7 +189,12 @@ impl SecurityGuard {
         connection_info: ConnectionInfo,
         requirement: &'static str,
     ) -> Result<(), AuthenticationTooWeak> {
-        if !self.config.auth_requirements.exempt.contains(&connection_info.front_end) {
+        if !self
+            .config
+            .auth_requirements
+            .exempt
+            .contains(&connection_info.front_end)
+        {
             return Err(AuthenticationTooWeak {
                 requirement,
                 setting: connection_info.front_end.exemption_setting(),
@@ -181,7 +209,13 @@ impl SecurityGuard {
             CertificateAuthority::create(&self.env)?
                 .issue_for_node(&self.env, &self.certificate_hosts)?,
         ));
-        TlsMaterial::load(&self.env, &TlsSettings { keystore: keys, ..TlsSettings::default() })?
-            .server_config(ClientAuth::None)
+        TlsMaterial::load(
+            &self.env,
+            &TlsSettings {
+                keystore: keys,
+                ..TlsSettings::default()
+            },
+        )?
+        .server_config(ClientAuth::None)
     }
 }

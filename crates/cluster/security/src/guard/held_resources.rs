@@ -34,8 +34,9 @@ impl SecurityGuard {
         }
 
         // The registration must end when the login expires. An expired token is deleted later, which would look like a revocation, although its client may have logged in with another token by then.
-        let login_left_ms =
-            self.login_end_ms(caller).map(|end_ms| end_ms.saturating_sub(self.env.clock.wall_ms()));
+        let login_left_ms = self
+            .login_end_ms(caller)
+            .map(|end_ms| end_ms.saturating_sub(self.env.clock.wall_ms()));
         let login_left =
             login_left_ms.map_or(ttl, |ms| Duration::from_millis(ms.try_into().unwrap_or(0)));
         let now = self.env.clock.monotonic();
@@ -46,7 +47,10 @@ impl SecurityGuard {
             release: Box::pin(release()),
         };
 
-        let HeldResourceTable { by_principal, swept_at } = &mut *self.held_resources.0.lock();
+        let HeldResourceTable {
+            by_principal,
+            swept_at,
+        } = &mut *self.held_resources.0.lock();
         // The revocation may have come during the request.
         if self.is_revoked(caller) {
             return drop(held_resource.runtime.spawn(held_resource.release));
@@ -68,7 +72,10 @@ impl SecurityGuard {
         };
         // Above the limits, the resource is left to its own timeout.
         if has_capacity {
-            by_principal.entry(caller.principal().into()).or_default().insert(key, held_resource);
+            by_principal
+                .entry(caller.principal().into())
+                .or_default()
+                .insert(key, held_resource);
         }
     }
 

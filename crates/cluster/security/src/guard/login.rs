@@ -58,11 +58,16 @@ impl SecurityGuard {
     ) -> Result<Caller, LoginError> {
         self.check_password_allowed(connection_info)?;
 
-        let result = if self.throttle_connection(DefaultRateLimit::RemoteAddresses, address).await {
+        let result = if self
+            .throttle_connection(DefaultRateLimit::RemoteAddresses, address)
+            .await
+        {
             // Clients of MQTT, AMQP, NATS and added protocols are often devices, which reconnect by the thousand. Each password check
             // takes a core for about a millisecond, so only a few of theirs run at once.
-            let may_come_in_bursts =
-                !matches!(connection_info.front_end, FrontEnd::Http | FrontEnd::RocketMq);
+            let may_come_in_bursts = !matches!(
+                connection_info.front_end,
+                FrontEnd::Http | FrontEnd::RocketMq
+            );
             let _permit = if may_come_in_bursts {
                 self.password_check_permits.acquire().await.ok()
             } else {
@@ -86,15 +91,25 @@ impl SecurityGuard {
         self.check_client_certificate(connection_info)?;
         let requirements = &self.config.auth_requirements;
         let is_exempt = requirements.exempt.contains(&connection_info.front_end);
-        let mut oauth_listeners =
-            self.listeners.iter().filter(|listener| listener.token_issuer.is_some());
+        let mut oauth_listeners = self
+            .listeners
+            .iter()
+            .filter(|listener| listener.token_issuer.is_some());
         // A protocol that the operator has exempted may fall back to the issuer of any listener.
-        let fallback = if is_exempt { oauth_listeners.clone().next() } else { None };
+        let fallback = if is_exempt {
+            oauth_listeners.clone().next()
+        } else {
+            None
+        };
         let listener = oauth_listeners
             .find(|listener| requirements.oauth_listener.as_ref() == Some(&listener.settings.name))
             .or(fallback);
-        let result = self.check_bearer(listener.map(Arc::as_ref), token, address).await;
-        Ok(self.finish_login("bearer token", "", address, result).await?)
+        let result = self
+            .check_bearer(listener.map(Arc::as_ref), token, address)
+            .await;
+        Ok(self
+            .finish_login("bearer token", "", address, result)
+            .await?)
     }
 
     /// Authenticates a request by the HMAC-SHA1 `signature` of `message`, as RocketMQ's clients sign theirs. The key is the [`Credential::signing_key`] of the user's SCRAM-SHA-512 credential.
@@ -138,14 +153,22 @@ impl SecurityGuard {
     ) -> (Credential, Option<Caller>) {
         let decoy = self.decoy_credential(user, hash);
         let policy = self.policy.load();
-        let Some(credential) =
-            policy.users().get(user).and_then(|credentials| credentials.get(&hash))
+        let Some(credential) = policy
+            .users()
+            .get(user)
+            .and_then(|credentials| credentials.get(&hash))
         else {
             return (decoy, None);
         };
         let method = AuthMethod::Password(policy.password_version(user).unwrap_or_default());
-        let detail = CredentialDetail::Password { hash, salt: credential.salt.clone() };
-        (credential.clone(), Caller::authenticated(&policy, user, address, method, detail).ok())
+        let detail = CredentialDetail::Password {
+            hash,
+            salt: credential.salt.clone(),
+        };
+        (
+            credential.clone(),
+            Caller::authenticated(&policy, user, address, method, detail).ok(),
+        )
     }
 
     /// Makes up a credential for an unknown user. Its salt is the same at each attempt, like that of a real one.
@@ -204,11 +227,19 @@ impl SecurityGuard {
     ) -> Result<Caller, LoginRejection> {
         let issuer = listener.and_then(|listener| listener.token_issuer.as_ref());
         let issuer = issuer.ok_or_else(|| LoginRejection::new("", "OAUTHBEARER is off"))?;
-        let Claims { user, issued_ms, expires_ms } =
-            issuer.check(token).await.map_err(|reason| LoginRejection::new("", reason))?;
+        let Claims {
+            user,
+            issued_ms,
+            expires_ms,
+        } = issuer
+            .check(token)
+            .await
+            .map_err(|reason| LoginRejection::new("", reason))?;
 
-        let (method, detail) =
-            (AuthMethod::Bearer { issued_ms }, CredentialDetail::Bearer { expires_ms });
+        let (method, detail) = (
+            AuthMethod::Bearer { issued_ms },
+            CredentialDetail::Bearer { expires_ms },
+        );
         let mut caller = Caller::authenticated(&self.policy.load(), &user, address, method, detail)
             .map_err(|revocation| LoginRejection::new(&user, revocation))?;
         caller.expires_ms = Some(expires_ms);
@@ -224,7 +255,10 @@ impl SecurityGuard {
         address: IpAddr,
     ) -> io::Result<Caller> {
         let key_id = certificate.key_id.clone();
-        let method = AuthMethod::Certificate { key_id, issued_ms: certificate.issued_ms };
+        let method = AuthMethod::Certificate {
+            key_id,
+            issued_ms: certificate.issued_ms,
+        };
         let detail = CredentialDetail::Certificate { issuers };
         Caller::authenticated(&self.policy.load(), user, address, method, detail).map_err(
             |revocation| {
@@ -279,5 +313,7 @@ pub(super) fn password_check_result(
     password_matches: bool,
 ) -> Result<Caller, LoginRejection> {
     let caller = caller.ok_or_else(|| LoginRejection::new(user, "no such user or token"))?;
-    password_matches.then_some(caller).ok_or_else(|| LoginRejection::new(user, "wrong password"))
+    password_matches
+        .then_some(caller)
+        .ok_or_else(|| LoginRejection::new(user, "wrong password"))
 }

@@ -44,7 +44,10 @@ impl SecurityGuard {
 
         match (login.method(), caller.credential_detail()) {
             (AuthMethod::Token(id), _) => {
-                let token = policy.tokens().get(id).filter(|token| self.trusts_token(token));
+                let token = policy
+                    .tokens()
+                    .get(id)
+                    .filter(|token| self.trusts_token(token));
                 Some(token.map_or(i64::MIN, |token| token.expires_ms))
             }
             (_, CredentialDetail::Bearer { expires_ms }) => Some(*expires_ms),
@@ -62,7 +65,11 @@ impl SecurityGuard {
     /// Whether a caller's login has neither expired nor been revoked.
     #[must_use]
     pub fn is_valid(&self, caller: &Caller) -> bool {
-        let end_ms = caller.expires_ms.into_iter().chain(self.login_end_ms(caller)).min();
+        let end_ms = caller
+            .expires_ms
+            .into_iter()
+            .chain(self.login_end_ms(caller))
+            .min();
         end_ms.is_none_or(|end_ms| self.env.clock.wall_ms() < end_ms)
     }
 
@@ -73,8 +80,10 @@ impl SecurityGuard {
             return self.is_valid(caller);
         };
         let policy = self.policy.load();
-        let credential =
-            policy.users().get(caller.name()).and_then(|credentials| credentials.get(hash));
+        let credential = policy
+            .users()
+            .get(caller.name())
+            .and_then(|credentials| credentials.get(hash));
         credential.is_some_and(|credential| credential.salt == *salt) && self.is_valid(caller)
     }
 }
@@ -115,7 +124,9 @@ impl LogoutWatcher {
     /// Ready once one of the watched logins has ended. Writes that to the audit log.
     #[inline]
     pub fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        self.0.as_mut().map_or(Poll::Pending, |watch| watch.poll(context))
+        self.0
+            .as_mut()
+            .map_or(Poll::Pending, |watch| watch.poll(context))
     }
 
     /// Waits until one of the watched logins has ended.
@@ -127,16 +138,26 @@ impl LogoutWatcher {
 impl WatchedLogins {
     /// Ready once one of the connection's logins has expired or been revoked, which it writes to the audit log. Checks them again only when the count of revocations has changed, or when the expiry timer fires.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        let WatchedLogins { guard, callers, last_check, expiry_timer } = self;
+        let WatchedLogins {
+            guard,
+            callers,
+            last_check,
+            expiry_timer,
+        } = self;
         let Revocations { count, notify } = &guard.revocations;
         while last_check
             .as_ref()
             .is_none_or(|(seen_count, _)| *seen_count != count.load(Ordering::SeqCst))
-            || expiry_timer.as_mut().is_some_and(|timer| timer.poll(context).is_ready())
+            || expiry_timer
+                .as_mut()
+                .is_some_and(|timer| timer.poll(context).is_ready())
         {
             let (seen_count, mut next_revocation) = {
                 let notify = notify.lock();
-                (count.load(Ordering::SeqCst), Box::pin(notify.clone().notified_owned()))
+                (
+                    count.load(Ordering::SeqCst),
+                    Box::pin(notify.clone().notified_owned()),
+                )
             };
             // Polling registers the waker. If a revocation has come meanwhile, the loop runs again.
             *last_check = next_revocation
@@ -145,8 +166,9 @@ impl WatchedLogins {
                 .is_pending()
                 .then_some((seen_count, next_revocation));
 
-            let login_ends =
-                callers.iter().filter_map(|caller| Some((guard.login_end_ms(caller)?, caller)));
+            let login_ends = callers
+                .iter()
+                .filter_map(|caller| Some((guard.login_end_ms(caller)?, caller)));
             *expiry_timer = None;
             if let Some((end_ms, caller)) = login_ends.min_by_key(|(end_ms, _)| *end_ms) {
                 // No time is left if the login has expired, or is revoked (`i64::MIN`).

@@ -23,7 +23,11 @@ impl SecurityGuard {
             .iter()
             .find(|listener| listener.is_inter_broker && listener.settings.uses_cluster_ca())?;
         let tls_configs = listener.keyring.as_ref()?.tls_configs.load();
-        tls_configs.material.chain.first().map(|leaf| leaf.key_id.clone())
+        tls_configs
+            .material
+            .chain
+            .first()
+            .map(|leaf| leaf.key_id.clone())
     }
 
     /// Deletes the node's key and the CA's key from the security directory, after the node has left its cluster. The file in `cluster.authority.location` belongs to the operator, and stays.
@@ -46,14 +50,20 @@ impl SecurityGuard {
 
     /// Deletes the node's key and the CA's key from the security directory, if the marker file says that the node was removed from its cluster.
     pub(super) fn delete_keys_if_removed(&self) -> Result<(), SetupError> {
-        if !self.env.disk.exists(&self.security_dir.removal_marker_file()) {
+        if !self
+            .env
+            .disk
+            .exists(&self.security_dir.removal_marker_file())
+        {
             return Ok(());
         }
 
         // With `cluster.authority.location`, the CA's file is the operator's, even if it is in this directory.
         if self.config.authority_location.is_none() {
-            self.security_dir.remove(&self.env, &self.security_dir.ca_key_file())?;
+            self.security_dir
+                .remove(&self.env, &self.security_dir.ca_key_file())?;
         }
-        self.security_dir.remove(&self.env, &self.security_dir.node_key_file())
+        self.security_dir
+            .remove(&self.env, &self.security_dir.node_key_file())
     }
 }

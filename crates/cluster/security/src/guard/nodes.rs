@@ -88,7 +88,9 @@ impl SecurityGuard {
         peer: &Certificate,
     ) -> bool {
         let tls_configs = keyring.tls_configs.load();
-        let Some(local) = tls_configs.material.chain.first() else { return false };
+        let Some(local) = tls_configs.material.chain.first() else {
+            return false;
+        };
         if listener.settings.uses_cluster_ca() {
             return peer.subject == local.subject;
         }
@@ -114,9 +116,11 @@ fn has_matching_host(peer: &Certificate, patterns: &[String]) -> bool {
         Some(domain) => host.split_once('.').is_some_and(|(_, rest)| rest == domain),
         None => pattern == host,
     };
-    hosts_of(peer)
-        .iter()
-        .any(|host| patterns.iter().any(|pattern| covers(&normalize_host(pattern), host)))
+    hosts_of(peer).iter().any(|host| {
+        patterns
+            .iter()
+            .any(|pattern| covers(&normalize_host(pattern), host))
+    })
 }
 
 /// Whether the `peer` certificate has the subject of this node's `local` one, and names one of `node_hosts`. A host such as `localhost` counts only if both certificates have the same hosts.
@@ -125,7 +129,9 @@ fn names_cluster_node(peer: &Certificate, local: &Certificate, node_hosts: &[Str
     let is_specific =
         |host: &String| !LOOPBACK_HOSTS.contains(&host.as_str()) || hosts == hosts_of(local);
     peer.subject == local.subject
-        && hosts.iter().any(|host| node_hosts.contains(host) && is_specific(host))
+        && hosts
+            .iter()
+            .any(|host| node_hosts.contains(host) && is_specific(host))
 }
 
 /// The end of the error message that suggests a value for `cluster.node.hosts`. Leaves out wildcards and names such as `localhost`, which
@@ -143,7 +149,11 @@ fn node_hosts_suggestion(certificate: &Certificate) -> String {
 /// The normalized hosts of a certificate. Leaves out the common name, because the name constraints of an intermediate authority do not
 /// apply to it.
 fn hosts_of(certificate: &Certificate) -> Vec<String> {
-    certificate.hosts.iter().map(|host| normalize_host(host)).collect()
+    certificate
+        .hosts
+        .iter()
+        .map(|host| normalize_host(host))
+        .collect()
 }
 
 #[cfg(test)]
@@ -213,7 +223,11 @@ mod tests {
             ("CN=x", "10.0.0.1", true),
             ("CN=broker", "", false),
             ("CN=broker", "shop.example", false),
-            ("", "kafka.example a.b.kafka.example *.example akafka.example", false),
+            (
+                "",
+                "kafka.example a.b.kafka.example *.example akafka.example",
+                false,
+            ),
         ] {
             assert_eq!(
                 has_matching_host(&certificate(subject, hosts), &patterns),

@@ -35,7 +35,9 @@ pub enum AccessDecision {
 type AclOrDefault<'a> = Result<&'a Acl, AccessDecision>;
 
 fn is_allowed(outcome: &AclOrDefault<'_>) -> bool {
-    outcome.as_ref().map_or_else(AccessDecision::is_allowed, |acl| acl.allows)
+    outcome
+        .as_ref()
+        .map_or_else(AccessDecision::is_allowed, |acl| acl.allows)
 }
 
 fn to_decision(outcome: AclOrDefault<'_>) -> AccessDecision {
@@ -46,9 +48,10 @@ fn to_decision(outcome: AclOrDefault<'_>) -> AccessDecision {
 fn is_final(topic_decision: &AclOrDefault<'_>) -> bool {
     match topic_decision {
         Ok(acl) => !acl.allows,
-        Err(other) => {
-            !matches!(other, AccessDecision::AllowedWithoutAcl | AccessDecision::NoAllowingAcl)
-        }
+        Err(other) => !matches!(
+            other,
+            AccessDecision::AllowedWithoutAcl | AccessDecision::NoAllowingAcl
+        ),
     }
 }
 
@@ -62,7 +65,13 @@ impl AccessDecision {
         action: Action,
         resource: Resource<'_>,
     ) -> AccessDecision {
-        to_decision(find_deciding_acl(config, acls, (principal, address), action, resource))
+        to_decision(find_deciding_acl(
+            config,
+            acls,
+            (principal, address),
+            action,
+            resource,
+        ))
     }
 
     /// For a request that any of several permissions allows: the first decision that allows it, or else the first denial.
@@ -124,7 +133,10 @@ impl fmt::Display for AccessDecision {
                 f.write_str("it is an exclusive queue, which only its own connection may use")
             }
             AccessDecision::AmqpOnly => {
-                write!(f, "the topic belongs to an AMQP queue, and has {AMQP_ONLY}=true")
+                write!(
+                    f,
+                    "the topic belongs to an AMQP queue, and has {AMQP_ONLY}=true"
+                )
             }
         }
     }
@@ -144,33 +156,40 @@ fn find_deciding_acl<'a>(
     if config.super_users.iter().any(|user| user == principal) {
         return Err(AccessDecision::SuperUser);
     }
-    acls.find_deciding(principal, address, action, resource).ok_or_else(|| {
-        // Internal topics, retries and traces hold every user's data, so only an explicit ACL opens them.
-        let needs_explicit_acl =
-            resource.exposes_internal_topic(action) || resource.reads_retry_or_trace(action);
-        // A topic that holds copies of another topic's records is not open to a user who is kept from reading that source.
-        let is_restricted = |source| {
-            let source = Resource::topic(source);
-            acls.any_covers(source)
-                && acls.find_deciding(principal, address, action, source).is_none()
-        };
-        let has_restricted_source = || {
-            action == Action::Read
-                && resource.kind == ResourceKind::Topic
-                && acls.copy_sources().sources_of(resource.name).into_iter().any(is_restricted)
-                && !acls.is_exempt_from_source_denials(principal, address, resource.name)
-        };
+    acls.find_deciding(principal, address, action, resource)
+        .ok_or_else(|| {
+            // Internal topics, retries and traces hold every user's data, so only an explicit ACL opens them.
+            let needs_explicit_acl =
+                resource.exposes_internal_topic(action) || resource.reads_retry_or_trace(action);
+            // A topic that holds copies of another topic's records is not open to a user who is kept from reading that source.
+            let is_restricted = |source| {
+                let source = Resource::topic(source);
+                acls.any_covers(source)
+                    && acls
+                        .find_deciding(principal, address, action, source)
+                        .is_none()
+            };
+            let has_restricted_source = || {
+                action == Action::Read
+                    && resource.kind == ResourceKind::Topic
+                    && acls
+                        .copy_sources()
+                        .sources_of(resource.name)
+                        .into_iter()
+                        .any(is_restricted)
+                    && !acls.is_exempt_from_source_denials(principal, address, resource.name)
+            };
 
-        if config.allows_without_acl
-            && !acls.any_covers(resource)
-            && !needs_explicit_acl
-            && !has_restricted_source()
-        {
-            AccessDecision::AllowedWithoutAcl
-        } else {
-            AccessDecision::NoAllowingAcl
-        }
-    })
+            if config.allows_without_acl
+                && !acls.any_covers(resource)
+                && !needs_explicit_acl
+                && !has_restricted_source()
+            {
+                AccessDecision::AllowedWithoutAcl
+            } else {
+                AccessDecision::NoAllowingAcl
+            }
+        })
 }
 
 impl SecurityGuard {
@@ -193,13 +212,21 @@ impl SecurityGuard {
         if action == Action::Create && !is_allowed(&by_acls) {
             let on_cluster =
                 find_deciding_acl(&self.config, acls, client, action, Resource::CLUSTER);
-            return if is_allowed(&on_cluster) { on_cluster } else { by_acls };
+            return if is_allowed(&on_cluster) {
+                on_cluster
+            } else {
+                by_acls
+            };
         }
         // A deny ACL is final, and so is a broker that enforces nothing.
-        if matches!(by_acls, Ok(Acl { allows: false, .. }) | Err(AccessDecision::NotEnforced)) {
+        if matches!(
+            by_acls,
+            Ok(Acl { allows: false, .. }) | Err(AccessDecision::NotEnforced)
+        ) {
             return by_acls;
         }
-        self.queue_denial(client.0, action, resource.name).map_or(by_acls, Err)
+        self.queue_denial(client.0, action, resource.name)
+            .map_or(by_acls, Err)
     }
 
     /// Decides whether `client` may publish or read an MQTT topic or `filter`, whose messages are stored in the Kafka topic `log_topic`. `client` is the principal, its address and its client id.
@@ -212,12 +239,17 @@ impl SecurityGuard {
         action: Action,
         (filter, log_topic): (&str, &str),
     ) -> AclOrDefault<'a> {
-        let topic_decision =
-            self.decide(acls, (principal, address), action, Resource::topic(log_topic));
+        let topic_decision = self.decide(
+            acls,
+            (principal, address),
+            action,
+            Resource::topic(log_topic),
+        );
         if is_final(&topic_decision) {
             return topic_decision;
         }
-        acls.find_deciding_mqtt(client, action, filter).map_or(topic_decision, Ok)
+        acls.find_deciding_mqtt(client, action, filter)
+            .map_or(topic_decision, Ok)
     }
 
     /// Decides whether `client` may publish or read a NATS subject or `filter`, whose messages are stored in the Kafka topic `log_topic`. That is empty if there is none, and then only an ACL for all topics covers it.
@@ -238,7 +270,8 @@ impl SecurityGuard {
             }
             topic_decision => topic_decision,
         };
-        acls.find_deciding_nats(principal, address, action, filter).map_or(topic_decision, Ok)
+        acls.find_deciding_nats(principal, address, action, filter)
+            .map_or(topic_decision, Ok)
     }
 
     /// Whether a principal at an address may publish or read a NATS subject or filter, whose messages are stored in the given Kafka topic.
@@ -336,7 +369,11 @@ impl SecurityGuard {
             decision.to_string()
         };
         let topic = (resource.kind == ResourceKind::Topic).then_some(resource.name);
-        self.record_denial(caller, topic, [action.name(), &resource.to_string(), &reason]);
+        self.record_denial(
+            caller,
+            topic,
+            [action.name(), &resource.to_string(), &reason],
+        );
     }
 
     /// Like [`SecurityGuard::authorize`], but writes nothing to the audit log. Use it to filter lists.
@@ -362,7 +399,12 @@ impl SecurityGuard {
         action: Action,
         resource: Resource<'_>,
     ) -> bool {
-        is_allowed(&self.decide(self.policy.load().acls(), principal_and_address, action, resource))
+        is_allowed(&self.decide(
+            self.policy.load().acls(),
+            principal_and_address,
+            action,
+            resource,
+        ))
     }
 
     /// Whether any denying ACL applies to a principal. Most have none, so the steps of their AMQP routes need no checks.
@@ -419,7 +461,12 @@ impl SecurityGuard {
         action: Action,
         resource: Resource<'_>,
     ) -> AccessDecision {
-        to_decision(self.decide(self.policy.load().acls(), (principal, address), action, resource))
+        to_decision(self.decide(
+            self.policy.load().acls(),
+            (principal, address),
+            action,
+            resource,
+        ))
     }
 
     /// Decides by the ACLs alone, and ignores that a topic may be reserved for an AMQP queue. Use it for a request that does not read or write the resource as a Kafka topic, such as one on the queue itself or on schemas.
@@ -472,7 +519,11 @@ impl SecurityGuard {
             "",
             "denied",
             1,
-            DropDetails { topic, partition_offset: None, detail: &detail },
+            DropDetails {
+                topic,
+                partition_offset: None,
+                detail: &detail,
+            },
         );
         self.audit_event(Event::Denied, caller, texts);
     }

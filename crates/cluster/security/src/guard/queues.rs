@@ -26,7 +26,11 @@ impl SecurityGuard {
 
     fn advance_image(&self, image: &Arc<Image>) {
         self.image.rcu(|current| {
-            Arc::clone(if current.version() > image.version() { current } else { image })
+            Arc::clone(if current.version() > image.version() {
+                current
+            } else {
+                image
+            })
         });
     }
 
@@ -43,8 +47,10 @@ impl SecurityGuard {
         action: Action,
         topic: &str,
     ) -> Option<AccessDecision> {
-        let reads_or_alters =
-            matches!(action, Action::Read | Action::Delete | Action::Alter | Action::AlterConfigs);
+        let reads_or_alters = matches!(
+            action,
+            Action::Read | Action::Delete | Action::Alter | Action::AlterConfigs
+        );
         if !reads_or_alters && action != Action::Write {
             return None;
         }
@@ -59,7 +65,9 @@ impl SecurityGuard {
         let is_exempt = action != Action::Write && self.is_super_user(principal);
         let is_amqp_only = || {
             let settings = image.config(&ConfigResource::Topic(topic.to_owned()));
-            settings.and_then(|configs| configs.get(AMQP_ONLY)).is_some_and(|value| value == "true")
+            settings
+                .and_then(|configs| configs.get(AMQP_ONLY))
+                .is_some_and(|value| value == "true")
         };
         if is_exempt {
             None

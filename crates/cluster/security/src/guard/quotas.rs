@@ -76,10 +76,16 @@ impl SecurityGuard {
             return None;
         }
         let truncated = |text: &str| {
-            Some(EntityName::new(text.get(..text.floor_char_boundary(NAME_BYTES_MAX))))
+            Some(EntityName::new(
+                text.get(..text.floor_char_boundary(NAME_BYTES_MAX)),
+            ))
         };
         self.policy.load().find_quota(
-            &QuotaEntity { user: truncated(caller.name()), client: truncated(client_id), ip: None },
+            &QuotaEntity {
+                user: truncated(caller.name()),
+                client: truncated(client_id),
+                ip: None,
+            },
             kind,
         )
     }

@@ -43,7 +43,11 @@ impl SecurityGuard {
                 }
             }
         };
-        self.denying_acl(topology.author(&route)?.principal_and_address(), Action::Write, &target)
-            .map(|_| denial)
+        self.denying_acl(
+            topology.author(&route)?.principal_and_address(),
+            Action::Write,
+            &target,
+        )
+        .map(|_| denial)
     }
 }

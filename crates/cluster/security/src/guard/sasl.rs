@@ -45,7 +45,8 @@ impl SecurityGuard {
     /// The mechanisms of a listener.
     #[must_use]
     pub fn mechanisms(&self, listener: &str) -> &[Mechanism] {
-        self.find_listener(listener).map_or(&[], |state| &state.settings.mechanisms)
+        self.find_listener(listener)
+            .map_or(&[], |state| &state.settings.mechanisms)
     }
 
     /// Begins a SASL exchange on a listener. `None` if the listener does not have the mechanism.
@@ -83,25 +84,46 @@ impl SaslExchange {
             (Mechanism::OauthBearer, _) => self.authenticate_bearer(message).await,
             (Mechanism::Scram(hash), None) => match ScramClientFirst::parse(message) {
                 Some(client_first) => {
-                    return Ok((self.scram_server_first(hash, client_first), SaslStep::More(self)));
+                    return Ok((
+                        self.scram_server_first(hash, client_first),
+                        SaslStep::More(self),
+                    ));
                 }
                 None => Err(malformed()),
             },
             (
                 Mechanism::Scram(hash),
-                Some(ScramState { client_first, nonce, credential, caller }),
+                Some(ScramState {
+                    client_first,
+                    nonce,
+                    credential,
+                    caller,
+                }),
             ) => {
                 server_final = client_first.verify(hash, &credential, &nonce, message);
                 password_check_result(&client_first.user, caller, server_final.is_some())
             }
         };
 
-        let SaslExchange { guard, listener, mechanism, address, .. } = *self;
-        let mut caller =
-            guard.finish_login(mechanism.name(), &listener.settings.name, address, result).await?;
-        let reauth_deadline_ms =
-            listener.settings.reauth_ms_max.map(|ms| guard.env.clock.wall_ms().saturating_add(ms));
-        caller.expires_ms = caller.expires_ms.into_iter().chain(reauth_deadline_ms).min();
+        let SaslExchange {
+            guard,
+            listener,
+            mechanism,
+            address,
+            ..
+        } = *self;
+        let mut caller = guard
+            .finish_login(mechanism.name(), &listener.settings.name, address, result)
+            .await?;
+        let reauth_deadline_ms = listener
+            .settings
+            .reauth_ms_max
+            .map(|ms| guard.env.clock.wall_ms().saturating_add(ms));
+        caller.expires_ms = caller
+            .expires_ms
+            .into_iter()
+            .chain(reauth_deadline_ms)
+            .min();
         Ok((server_final.unwrap_or_default(), SaslStep::Done(caller)))
     }
 
@@ -112,7 +134,9 @@ impl SaslExchange {
             [authzid, user, password]
                 if ["", user].contains(&authzid) && !user.is_empty() && !password.is_empty() =>
             {
-                self.guard.check_password(Some(&self.listener), user, password, self.address).await
+                self.guard
+                    .check_password(Some(&self.listener), user, password, self.address)
+                    .await
             }
             _ => Err(malformed()),
         }
@@ -121,20 +145,27 @@ impl SaslExchange {
     /// Checks the token in a SASL/OAUTHBEARER message. The authorization identity, if there is one, must be the token's user.
     async fn authenticate_bearer(&self, message: &str) -> Result<Caller, LoginRejection> {
         let (authzid, rest) = split_gs2_header(message).ok_or_else(malformed)?;
-        let pairs = rest.strip_prefix('\x01').and_then(|rest| rest.strip_suffix("\x01\x01"));
+        let pairs = rest
+            .strip_prefix('\x01')
+            .and_then(|rest| rest.strip_suffix("\x01\x01"));
         let auth_value = pairs.and_then(|pairs| {
-            pairs.split('\x01').find_map(|pair| pair.strip_prefix("auth=")?.split_once(' '))
+            pairs
+                .split('\x01')
+                .find_map(|pair| pair.strip_prefix("auth=")?.split_once(' '))
         });
         let (_, token) = auth_value
             .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("Bearer"))
             .ok_or_else(malformed)?;
-        let caller =
-            self.guard.check_bearer(Some(&self.listener), token.trim(), self.address).await?;
+        let caller = self
+            .guard
+            .check_bearer(Some(&self.listener), token.trim(), self.address)
+            .await?;
 
         match authzid {
-            Some(other) if other != caller.name() => {
-                Err(LoginRejection::new(caller.name(), "it wants to act as another user"))
-            }
+            Some(other) if other != caller.name() => Err(LoginRejection::new(
+                caller.name(),
+                "it wants to act as another user",
+            )),
             _ => Ok(caller),
         }
     }
@@ -145,11 +176,17 @@ impl SaslExchange {
             self.delegation_token_credential(&client_first.user, hash)
                 .unwrap_or_else(|| (self.guard.decoy_credential(&client_first.user, hash), None))
         } else {
-            self.guard.look_up_credential(&client_first.user, hash, self.address)
+            self.guard
+                .look_up_credential(&client_first.user, hash, self.address)
         };
         let nonce = random_text(&self.guard.env);
         let challenge = client_first.server_first_message(&credential, &nonce);
-        self.scram_state = Some(ScramState { client_first, nonce, credential, caller });
+        self.scram_state = Some(ScramState {
+            client_first,
+            nonce,
+            credential,
+            caller,
+        });
         challenge
     }
 

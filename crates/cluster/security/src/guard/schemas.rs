@@ -23,7 +23,9 @@ impl SecurityGuard {
         let subject_decision =
             self.explain_acls(principal_and_address, action, Resource::topic(&name));
 
-        let topic = subject.strip_suffix("-value").or_else(|| subject.strip_suffix("-key"));
+        let topic = subject
+            .strip_suffix("-value")
+            .or_else(|| subject.strip_suffix("-key"));
         // ACLs for other protocols are topic ACLs whose names are invalid as topics. A client must not reach those through a subject's name.
         let Some(topic) = topic.filter(|topic| metadata::check_topic_name(topic).is_ok()) else {
             return subject_decision;

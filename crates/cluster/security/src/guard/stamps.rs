@@ -22,7 +22,10 @@ impl DeadLetterFilter {
     pub fn denies(&self, source: &str) -> bool {
         let (principal, address) = self.caller.principal_and_address();
         let source = Resource::topic(source);
-        self.policy.acls().find_denial(principal, address, Action::Read, source).is_some()
+        self.policy
+            .acls()
+            .find_denial(principal, address, Action::Read, source)
+            .is_some()
     }
 }
 
@@ -40,7 +43,10 @@ impl SecurityGuard {
         let is_filtered = !caller.is_node()
             && self.needs_dead_letter_filter(caller.principal_and_address(), topic)
             && !self.is_revoked(caller);
-        is_filtered.then(|| DeadLetterFilter { policy: self.policy(), caller: caller.clone() })
+        is_filtered.then(|| DeadLetterFilter {
+            policy: self.policy(),
+            caller: caller.clone(),
+        })
     }
 
     /// Whether a principal reads `topic` through a [`DeadLetterFilter`].
@@ -51,7 +57,10 @@ impl SecurityGuard {
         topic: &str,
     ) -> bool {
         self.has_denials(principal)
-            && self.policy().acls().denies_only_sources(principal, address, topic)
+            && self
+                .policy()
+                .acls()
+                .denies_only_sources(principal, address, topic)
             && !self.is_reserved_for_queue(principal, topic)
     }
 }

@@ -34,7 +34,9 @@ impl SecurityGuard {
     /// Whether this node still trusts all CAs that a token relies on.
     #[must_use]
     pub fn trusts_token(&self, token: &DelegationToken) -> bool {
-        token.authorities().all(|key_id| self.trusted_ca_keys.load().contains(key_id))
+        token
+            .authorities()
+            .all(|key_id| self.trusted_ca_keys.load().contains(key_id))
     }
 
     /// Updates the set of trusted CAs. If one has gone, ends the logins with delegation tokens that rely on it.

@@ -11,9 +11,14 @@ use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, 
 use super::*;
 
 const HOST: &str = "broker.example.com";
-const IN_CLUSTER: CertificateAudience<'_> =
-    CertificateAudience { host: Some(HOST), has_nodes: true };
-const FOR_CLIENTS: CertificateAudience<'_> = CertificateAudience { has_nodes: false, ..IN_CLUSTER };
+const IN_CLUSTER: CertificateAudience<'_> = CertificateAudience {
+    host: Some(HOST),
+    has_nodes: true,
+};
+const FOR_CLIENTS: CertificateAudience<'_> = CertificateAudience {
+    has_nodes: false,
+    ..IN_CLUSTER
+};
 /// The simulated clock starts in 2026.
 const VALID: [i32; 2] = [2025, 2028];
 
@@ -32,7 +37,10 @@ impl Ca {
             Some(parent) => params.signed_by(&key, &parent.issuer),
             None => params.self_signed(&key),
         };
-        Ca { pem: certificate.unwrap().pem(), issuer: Issuer::new(params, key) }
+        Ca {
+            pem: certificate.unwrap().pem(),
+            issuer: Issuer::new(params, key),
+        }
     }
 
     /// A key and its certificate, which is valid from the first year until the second.
@@ -91,12 +99,20 @@ impl Listener {
         let folder = SecurityDir::in_data_dir(Path::new("/data"));
         let revoked = Arc::new(RevokedKeys::load(&env, &folder));
         let keyring = Keyring::open(&env, &settings, None, &folder, revoked).unwrap();
-        Listener { sim, keyring, audience }
+        Listener {
+            sim,
+            keyring,
+            audience,
+        }
     }
 
     /// Makes a pass over the files. Returns the refusal, and checks that the key has changed otherwise.
     fn pass(&self) -> Result<(), String> {
-        let key_id = || self.keyring.tls_configs.load().material.chain[0].key_id.clone();
+        let key_id = || {
+            self.keyring.tls_configs.load().material.chain[0]
+                .key_id
+                .clone()
+        };
         let before = key_id();
         let _ = self.keyring.reload(&self.sim.env(), None, self.audience);
         let refusal = self.keyring.rejection.lock().clone();
@@ -105,7 +121,11 @@ impl Listener {
     }
 
     fn write(&self, path: &str, text: &str) -> Result<(), String> {
-        self.sim.env().disk.replace(Path::new(path), text.as_bytes()).unwrap();
+        self.sim
+            .env()
+            .disk
+            .replace(Path::new(path), text.as_bytes())
+            .unwrap();
         self.pass()
     }
 
@@ -114,7 +134,9 @@ impl Listener {
     }
 
     fn pass_years(&self, years: u64) -> Result<(), String> {
-        self.sim.clock.advance(Duration::from_secs(years * 366 * 24 * 3600));
+        self.sim
+            .clock
+            .advance(Duration::from_secs(years * 366 * 24 * 3600));
         self.pass()
     }
 }
@@ -128,7 +150,10 @@ fn a_certificate_that_cannot_work_is_refused_and_a_good_one_loads() {
         for (keys, reason) in [
             (root.issue_for(&[HOST], [2020, 2021]), "has expired"),
             (root.issue_for(&[HOST], [2027, 2030]), "is not valid yet"),
-            (root.issue_for(&["other.example"], VALID), "the advertised host broker.example"),
+            (
+                root.issue_for(&["other.example"], VALID),
+                "the advertised host broker.example",
+            ),
             (intermediate.issue(), "its issuer CN=intermediate"),
             (
                 root.issue_with(|it| {
@@ -136,15 +161,30 @@ fn a_certificate_that_cannot_work_is_refused_and_a_good_one_loads() {
                 }),
                 "not for servers",
             ),
-            (root.issue_with(|it| it.key_usages = vec![CrlSign]), "not for servers"),
-            (root.issue_with(|it| it.is_ca = IsCa::Ca(BasicConstraints::Unconstrained)), "of a CA"),
+            (
+                root.issue_with(|it| it.key_usages = vec![CrlSign]),
+                "not for servers",
+            ),
+            (
+                root.issue_with(|it| it.is_ca = IsCa::Ca(BasicConstraints::Unconstrained)),
+                "of a CA",
+            ),
             ("half a file".to_owned(), "has no certificate"),
         ] {
             let refusal = listener.renew(&keys).expect_err(reason);
-            assert!(refusal.contains(reason) && listener.pass().is_err(), "{refusal}");
+            assert!(
+                refusal.contains(reason) && listener.pass().is_err(),
+                "{refusal}"
+            );
         }
-        assert_eq!(listener.renew(&(intermediate.issue() + &intermediate.pem)), Ok(()));
-        assert_eq!(listener.renew(&root.issue_for(&["*.example.com"], VALID)), Ok(()));
+        assert_eq!(
+            listener.renew(&(intermediate.issue() + &intermediate.pem)),
+            Ok(())
+        );
+        assert_eq!(
+            listener.renew(&root.issue_for(&["*.example.com"], VALID)),
+            Ok(())
+        );
     }
 }
 
@@ -152,11 +192,23 @@ fn a_certificate_that_cannot_work_is_refused_and_a_good_one_loads() {
 fn time_ends_a_refusal() {
     let root = Ca::new("root", None);
     let listener = Listener::start(&root.issue(), Some(&root), IN_CLUSTER);
-    assert!(listener.renew(&root.issue_for(&[HOST], [2027, 2029])).is_err());
+    assert!(
+        listener
+            .renew(&root.issue_for(&[HOST], [2027, 2029]))
+            .is_err()
+    );
     assert_eq!(listener.pass_years(1), Ok(()), "it has become valid");
 
-    assert!(listener.renew(&root.issue_for(&["other.example"], [2027, 2040])).is_err());
-    assert_eq!(listener.pass_years(2), Ok(()), "the working one has expired");
+    assert!(
+        listener
+            .renew(&root.issue_for(&["other.example"], [2027, 2040]))
+            .is_err()
+    );
+    assert_eq!(
+        listener.pass_years(2),
+        Ok(()),
+        "the working one has expired"
+    );
 }
 
 #[test]
@@ -168,8 +220,14 @@ fn a_ca_that_the_truststore_lacks_renews() {
         let listener = Listener::start(&root.issue(), trusted, FOR_CLIENTS);
         assert_eq!(listener.renew(&root.issue()), Ok(()));
         assert_eq!(listener.renew(&Ca::new("another", None).issue()), Ok(()));
-        assert_eq!(listener.renew(&(intermediate.issue() + &intermediate.pem)), Ok(()));
-        assert!(listener.renew(&intermediate.issue()).is_err(), "the intermediate is left out");
+        assert_eq!(
+            listener.renew(&(intermediate.issue() + &intermediate.pem)),
+            Ok(())
+        );
+        assert!(
+            listener.renew(&intermediate.issue()).is_err(),
+            "the intermediate is left out"
+        );
         assert_eq!(listener.renew(&(root.issue() + &root.pem)), Ok(()));
     }
 }
@@ -178,11 +236,23 @@ fn a_ca_that_the_truststore_lacks_renews() {
 fn a_planned_change_of_the_ca_or_the_host_loads() {
     let old = Ca::new("old", None);
     let new = Ca::new("new", None);
-    let listener =
-        Listener::start(&old.issue_for(&[HOST, "former.example"], VALID), Some(&old), IN_CLUSTER);
-    assert_eq!(listener.renew(&old.issue_for(&[HOST, "future.example"], VALID)), Ok(()));
-    assert!(listener.renew(&(new.issue() + &new.pem)).is_err(), "other nodes would refuse it");
-    assert_eq!(listener.write("/tls/trust", &(old.pem.clone() + &new.pem)), Ok(()));
+    let listener = Listener::start(
+        &old.issue_for(&[HOST, "former.example"], VALID),
+        Some(&old),
+        IN_CLUSTER,
+    );
+    assert_eq!(
+        listener.renew(&old.issue_for(&[HOST, "future.example"], VALID)),
+        Ok(())
+    );
+    assert!(
+        listener.renew(&(new.issue() + &new.pem)).is_err(),
+        "other nodes would refuse it"
+    );
+    assert_eq!(
+        listener.write("/tls/trust", &(old.pem.clone() + &new.pem)),
+        Ok(())
+    );
 
     let listener = Listener::start(&old.issue(), Some(&old), FOR_CLIENTS);
     assert_eq!(listener.renew(&(new.issue() + &new.pem)), Ok(()));
@@ -192,7 +262,24 @@ fn a_planned_change_of_the_ca_or_the_host_loads() {
 fn a_new_truststore_takes_effect_while_a_certificate_is_refused() {
     let root = Ca::new("root", None);
     let listener = Listener::start(&root.issue(), Some(&root), IN_CLUSTER);
-    assert!(listener.renew(&root.issue_for(&[HOST], [2020, 2021])).is_err());
-    assert!(listener.write("/tls/trust", &(Ca::new("other", None).pem + &root.pem)).is_err());
-    assert_eq!(listener.keyring.tls_configs.load().material.trusted_certificates().len(), 2);
+    assert!(
+        listener
+            .renew(&root.issue_for(&[HOST], [2020, 2021]))
+            .is_err()
+    );
+    assert!(
+        listener
+            .write("/tls/trust", &(Ca::new("other", None).pem + &root.pem))
+            .is_err()
+    );
+    assert_eq!(
+        listener
+            .keyring
+            .tls_configs
+            .load()
+            .material
+            .trusted_certificates()
+            .len(),
+        2
+    );
 }

@@ -21,7 +21,11 @@ use crate::tls;
 use crate::web::{self, Connection, HttpError};
 
 /// The characters that are percent-encoded in a form.
-const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'*');
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b'*');
 /// The lifetime of a token whose issuer states none.
 const DEFAULT_TOKEN_TTL: Duration = Duration::from_secs(60);
 
@@ -81,12 +85,18 @@ impl TokenEndpoint {
         let cached_token = Mutex::default();
         if let Some(path) = url.strip_prefix("file:") {
             let origin = TokenOrigin::File(path.strip_prefix("//").unwrap_or(path).into());
-            return Ok(TokenEndpoint { env: env.clone(), source: origin, cached_token });
+            return Ok(TokenEndpoint {
+                env: env.clone(),
+                source: origin,
+                cached_token,
+            });
         }
 
         let parsed = url.parse::<Uri>().ok().filter(|parsed| {
             web::address(parsed).is_some()
-                && parsed.authority().is_some_and(|authority| !authority.as_str().contains('@'))
+                && parsed
+                    .authority()
+                    .is_some_and(|authority| !authority.as_str().contains('@'))
         });
         let url = parsed.ok_or_else(|| {
             SetupError(
@@ -99,7 +109,10 @@ impl TokenEndpoint {
         };
         Ok(TokenEndpoint {
             env,
-            source: TokenOrigin::Server { url, client: Box::new(client) },
+            source: TokenOrigin::Server {
+                url,
+                client: Box::new(client),
+            },
             cached_token,
         })
     }
@@ -114,17 +127,25 @@ impl TokenEndpoint {
 
         let mut cached_token = self.cached_token.lock().await;
         let now = self.env.clock.monotonic();
-        if let Some(cached) = cached_token.as_ref().filter(|cached| now < cached.renews_at) {
+        if let Some(cached) = cached_token
+            .as_ref()
+            .filter(|cached| now < cached.renews_at)
+        {
             return Ok(cached.token.clone());
         }
 
         let response =
             env::clock::timeout(FETCH_WITHIN, request_token(&self.env, url, client)).await;
-        let (status, body) =
-            response.unwrap_or_else(|| Err("no answer in time".into())).map_err(|error| {
-                TokenError { reason: format!("{url} does not answer: {error}"), is_refused: false }
+        let (status, body) = response
+            .unwrap_or_else(|| Err("no answer in time".into()))
+            .map_err(|error| TokenError {
+                reason: format!("{url} does not answer: {error}"),
+                is_refused: false,
             })?;
-        let Some(token) = body["access_token"].as_str().filter(|_| status.is_success()) else {
+        let Some(token) = body["access_token"]
+            .as_str()
+            .filter(|_| status.is_success())
+        else {
             let code = body["error"].as_str().unwrap_or("no access_token");
             return Err(TokenError {
                 reason: format!("{url} answers {status}: {code:.64}"),
@@ -132,10 +153,14 @@ impl TokenEndpoint {
             });
         };
 
-        let ttl = body["expires_in"].as_u64().map_or(DEFAULT_TOKEN_TTL, Duration::from_secs);
+        let ttl = body["expires_in"]
+            .as_u64()
+            .map_or(DEFAULT_TOKEN_TTL, Duration::from_secs);
         let token = Secret::new(token);
-        *cached_token =
-            Some(CachedToken { token: token.clone(), renews_at: now.saturating_add(ttl / 5 * 4) });
+        *cached_token = Some(CachedToken {
+            token: token.clone(),
+            renews_at: now.saturating_add(ttl / 5 * 4),
+        });
         Ok(token)
     }
 
@@ -148,8 +173,16 @@ impl TokenEndpoint {
         });
         let bytes = reading.await.unwrap_or_else(|error| Err(error.to_string()));
         // `is_refused` keeps the client from retrying.
-        let bytes = bytes.map_err(|reason| TokenError { reason, is_refused: true })?;
-        Ok(Secret::new(bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&bytes).trim_ascii()))
+        let bytes = bytes.map_err(|reason| TokenError {
+            reason,
+            is_refused: true,
+        })?;
+        Ok(Secret::new(
+            bytes
+                .strip_prefix(b"\xef\xbb\xbf")
+                .unwrap_or(&bytes)
+                .trim_ascii(),
+        ))
     }
 }
 
@@ -161,7 +194,11 @@ async fn request_token(
 ) -> Result<(StatusCode, Value), HttpError> {
     let escaped = |text| utf8_percent_encode(text, ESCAPED);
     let credentials = if client.url_encodes_credentials {
-        format!("{}:{}", escaped(&client.id), escaped(client.secret.expose_text()))
+        format!(
+            "{}:{}",
+            escaped(&client.id),
+            escaped(client.secret.expose_text())
+        )
     } else {
         format!("{}:{}", client.id, client.secret.expose_text())
     };
@@ -171,11 +208,16 @@ async fn request_token(
         ("content-type", "application/x-www-form-urlencoded"),
         ("authorization", &authorization),
     ];
-    let scope = client.scope.as_deref().map(|scope| format!("&scope={}", escaped(scope)));
+    let scope = client
+        .scope
+        .as_deref()
+        .map(|scope| format!("&scope={}", escaped(scope)));
     let form = format!("grant_type=client_credentials{}", scope.unwrap_or_default());
 
     let mut connection = Connection::open(env, url).await?;
-    let response = connection.send(Method::POST, url, &headers, form.into()).await?;
+    let response = connection
+        .send(Method::POST, url, &headers, form.into())
+        .await?;
     let status = response.status();
     let body = web::read_body(response, usize::try_from(STORE_BYTES_MAX)?).await?;
     Ok((status, serde_json::from_slice(&body).unwrap_or_default()))

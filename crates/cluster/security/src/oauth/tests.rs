@@ -15,13 +15,22 @@ async fn has_keys(answers: &'static [&'static str]) -> bool {
         for answer in answers.iter().cycle() {
             let (mut stream, _) = server.accept().await.unwrap();
             assert!(stream.read(&mut [0; 1000]).await.unwrap() > 0);
-            stream.write_all(format!("HTTP/1.1 {answer}").as_bytes()).await.unwrap();
+            stream
+                .write_all(format!("HTTP/1.1 {answer}").as_bytes())
+                .await
+                .unwrap();
         }
     });
 
-    let settings = OauthSettings { keys_url, ..OauthSettings::default() };
+    let settings = OauthSettings {
+        keys_url,
+        ..OauthSettings::default()
+    };
     let issuer = TokenIssuer::open(&env, &settings, false).await.unwrap();
-    assert_eq!(issuer.check("e30.e30.").await, Err(TokenRejection::Signature));
+    assert_eq!(
+        issuer.check("e30.e30.").await,
+        Err(TokenRejection::Signature)
+    );
     !issuer.keys.load().is_empty()
 }
 
@@ -38,14 +47,25 @@ fn a_redirect_keeps_the_scheme() {
     let from: Uri = "https://a.example/realm/keys?x".parse().unwrap();
     for (location, expected) in [
         ("/k", Some("https://a.example/k")),
-        ("k?u=http://b#c", Some("https://a.example/realm/k?u=http://b")),
+        (
+            "k?u=http://b#c",
+            Some("https://a.example/realm/k?u=http://b"),
+        ),
         ("?y", Some("https://a.example/realm/keys?y")),
         ("//b.example/k", Some("https://b.example/k")),
         ("https://b.example:8443/k", Some("https://b.example:8443/k")),
         ("http://a.example/k", None),
         ("file:///k", None),
     ] {
-        assert_eq!(resolve_redirect(&from, location).map(|it| it.to_string()).as_deref(), expected);
+        assert_eq!(
+            resolve_redirect(&from, location)
+                .map(|it| it.to_string())
+                .as_deref(),
+            expected
+        );
     }
-    assert_eq!(permitted_address(&"http://a.example/k".parse().unwrap(), false), None);
+    assert_eq!(
+        permitted_address(&"http://a.example/k".parse().unwrap(), false),
+        None
+    );
 }

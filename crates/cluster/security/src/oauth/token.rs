@@ -56,8 +56,11 @@ impl JsonWebKeySet {
         expected: &OauthSettings,
         now_ms: i64,
     ) -> Result<Claims, TokenRejection> {
-        let parse_object =
-            |part| serde_json::from_slice(&decode(part)?).ok().filter(Value::is_object);
+        let parse_object = |part| {
+            serde_json::from_slice(&decode(part)?)
+                .ok()
+                .filter(Value::is_object)
+        };
         let (signed, signature) = token.rsplit_once('.').ok_or(TokenRejection::Malformed)?;
         let (header, claims) = signed.split_once('.').ok_or(TokenRejection::Malformed)?;
         // `crit` names extensions that a reader has to know.
@@ -82,11 +85,18 @@ impl JsonWebKeySet {
         {
             return Err(TokenRejection::Time);
         }
-        if expected.issuer.as_ref().is_some_and(|issuer| claims["iss"] != *issuer) {
+        if expected
+            .issuer
+            .as_ref()
+            .is_some_and(|issuer| claims["iss"] != *issuer)
+        {
             return Err(TokenRejection::Issuer);
         }
         let is_expected = |audience: &Value| {
-            expected.audiences.iter().any(|expected_audience| audience == expected_audience)
+            expected
+                .audiences
+                .iter()
+                .any(|expected_audience| audience == expected_audience)
         };
         let has_expected_audience = match &claims["aud"] {
             _ if expected.audiences.is_empty() => true,
@@ -96,9 +106,15 @@ impl JsonWebKeySet {
         if !has_expected_audience {
             return Err(TokenRejection::Audience);
         }
-        let user = claims[&expected.user_claim].as_str().filter(|name| !name.is_empty());
+        let user = claims[&expected.user_claim]
+            .as_str()
+            .filter(|name| !name.is_empty());
         let user = user.ok_or(TokenRejection::User)?.to_owned();
-        Ok(Claims { user, issued_ms: claim_ms("iat", 0), expires_ms })
+        Ok(Claims {
+            user,
+            issued_ms: claim_ms("iat", 0),
+            expires_ms,
+        })
     }
 }
 
@@ -120,19 +136,33 @@ fn verify(key: &Value, header: &Value, signed: &[u8], signature: &[u8]) -> Optio
 
     let field = |name: &str| decode(key[name].as_str()?);
     let rsa = |algorithm| {
-        let unsigned_integer =
-            |name| Some(field(name)?.into_iter().skip_while(|byte| *byte == 0).collect::<Vec<_>>());
-        RsaPublicKeyComponents { n: unsigned_integer("n")?, e: unsigned_integer("e")? }
-            .verify(algorithm, signed, signature)
-            .ok()
+        let unsigned_integer = |name| {
+            Some(
+                field(name)?
+                    .into_iter()
+                    .skip_while(|byte| *byte == 0)
+                    .collect::<Vec<_>>(),
+            )
+        };
+        RsaPublicKeyComponents {
+            n: unsigned_integer("n")?,
+            e: unsigned_integer("e")?,
+        }
+        .verify(algorithm, signed, signature)
+        .ok()
     };
 
     let curve = |algorithm: &'static dyn VerificationAlgorithm, key: Vec<u8>| {
-        UnparsedPublicKey::new(algorithm, key).verify(signed, signature).ok()
+        UnparsedPublicKey::new(algorithm, key)
+            .verify(signed, signature)
+            .ok()
     };
     // The prefix 4 marks an uncompressed point.
     let point = || Some([vec![4], field("x")?, field("y")?].concat());
-    match (header["alg"].as_str()?, key["crv"].as_str().or(key["kty"].as_str())?) {
+    match (
+        header["alg"].as_str()?,
+        key["crv"].as_str().or(key["kty"].as_str())?,
+    ) {
         ("RS256", "RSA") => rsa(&algorithms::RSA_PKCS1_2048_8192_SHA256),
         ("RS384", "RSA") => rsa(&algorithms::RSA_PKCS1_2048_8192_SHA384),
         ("RS512", "RSA") => rsa(&algorithms::RSA_PKCS1_2048_8192_SHA512),

@@ -113,22 +113,33 @@ impl TlsMaterial {
     }
 
     fn chain_der(&self) -> &[CertificateDer<'static>] {
-        self.certified_key.as_ref().map_or(&[], |certified_key| &certified_key.cert)
+        self.certified_key
+            .as_ref()
+            .map_or(&[], |certified_key| &certified_key.cert)
     }
 
     fn intermediates(&self) -> impl Iterator<Item = &Certificate> {
-        self.chain.iter().skip(1).filter(|issuer| issuer.subject != issuer.issuer)
+        self.chain
+            .iter()
+            .skip(1)
+            .filter(|issuer| issuer.subject != issuer.issuer)
     }
 
     /// Whether the truststore has the first certificate of `chain`, or a CA that the chain leads to.
     fn is_in_truststore(&self, chain: &[CertificateDer<'static>]) -> bool {
-        chain.first().is_some_and(|leaf| self.trusted.contains(leaf))
+        chain
+            .first()
+            .is_some_and(|leaf| self.trusted.contains(leaf))
             || self.chains_to(chain, &self.truststore_roots())
     }
 
     fn chains_to(&self, chain: &[CertificateDer<'static>], roots: &RootCertStore) -> bool {
-        let Some((leaf, issuers)) = chain.split_first() else { return false };
-        let Ok(leaf) = ParsedCertificate::try_from(leaf) else { return false };
+        let Some((leaf, issuers)) = chain.split_first() else {
+            return false;
+        };
+        let Ok(leaf) = ParsedCertificate::try_from(leaf) else {
+            return false;
+        };
         let algorithms = self.provider.signature_verification_algorithms.all;
         verify_server_cert_signed_by_trust_anchor(&leaf, roots, issuers, self.now(), algorithms)
             .is_ok()
@@ -136,8 +147,10 @@ impl TlsMaterial {
 
     /// Tells how the local certificate names `host`. The common name counts only if there are no subject alternative names.
     fn host_match(&self, host: &str) -> HostMatch {
-        let parsed =
-            self.chain_der().first().and_then(|leaf| ParsedCertificate::try_from(leaf).ok());
+        let parsed = self
+            .chain_der()
+            .first()
+            .and_then(|leaf| ParsedCertificate::try_from(leaf).ok());
         if let (Some(leaf), Ok(name)) = (parsed, ServerName::try_from(host))
             && verify_server_name(&leaf, &name).is_ok()
         {

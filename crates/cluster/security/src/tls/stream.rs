@@ -59,7 +59,9 @@ impl TlsConnection {
         stream: Stream,
     ) -> io::Result<TlsConnection> {
         let host = ServerName::try_from(host).map_err(io::Error::other)?;
-        let stream = TlsConnector::from(config).connect(host, ReadAhead::new(stream)).await?;
+        let stream = TlsConnector::from(config)
+            .connect(host, ReadAhead::new(stream))
+            .await?;
         Ok(TlsConnection(stream.into()))
     }
 
@@ -77,7 +79,10 @@ impl TlsConnection {
 
     /// The encrypted stream. It keeps `peer` alive for as long as it is open.
     pub(crate) fn into_stream(self, peer: Option<Arc<Peer>>) -> Stream {
-        Stream::Layered(Box::new(Encrypted { inner: self.0, _peer: peer }))
+        Stream::Layered(Box::new(Encrypted {
+            inner: self.0,
+            _peer: peer,
+        }))
     }
 }
 
@@ -116,7 +121,10 @@ impl Secured {
 impl From<TlsConnection> for Secured {
     fn from(connection: TlsConnection) -> Secured {
         let certificate = connection.peer_chain().into_iter().next();
-        Secured { stream: connection.into_stream(None), certificate }
+        Secured {
+            stream: connection.into_stream(None),
+            certificate,
+        }
     }
 }
 
@@ -176,7 +184,10 @@ struct ReadAhead {
 
 impl ReadAhead {
     fn new(below: Stream) -> ReadAhead {
-        ReadAhead { inner: below, buffer: BytesMut::new() }
+        ReadAhead {
+            inner: below,
+            buffer: BytesMut::new(),
+        }
     }
 }
 

@@ -24,7 +24,9 @@ use crate::certificate::Certificate;
 pub(crate) const FINGERPRINT_BYTES: usize = ring::digest::SHA256_OUTPUT_LEN;
 
 pub(crate) fn fingerprint(certificate: &[u8]) -> Vec<u8> {
-    ring::digest::digest(&ring::digest::SHA256, certificate).as_ref().to_vec()
+    ring::digest::digest(&ring::digest::SHA256, certificate)
+        .as_ref()
+        .to_vec()
 }
 
 #[derive(Debug)]
@@ -52,7 +54,9 @@ impl ServerVerifier {
         now: UnixTime,
     ) -> Result<(), Error> {
         let certificate = Certificate::parse(der).map_err(|_| CertificateError::BadEncoding)?;
-        let now_ms = i64::try_from(now.as_secs()).unwrap_or(i64::MAX).saturating_mul(1_000);
+        let now_ms = i64::try_from(now.as_secs())
+            .unwrap_or(i64::MAX)
+            .saturating_mul(1_000);
         if now_ms > certificate.expires_ms {
             return Err(CertificateError::Expired.into());
         }
@@ -82,7 +86,9 @@ enum OutdatedCertificate {
 
 /// Replaces a verification error of rustls with a clearer one if the certificate has X.509 version 1 or no subjectAltName.
 fn explain_outdated_certificate(der: &CertificateDer<'_>, error: Error) -> Error {
-    let Ok((_, parsed)) = x509_parser::parse_x509_certificate(der) else { return error };
+    let Ok((_, parsed)) = x509_parser::parse_x509_certificate(der) else {
+        return error;
+    };
     let cause = if parsed.version() == X509Version::V1 {
         OutdatedCertificate::Version1
     } else if matches!(parsed.subject_alternative_name(), Ok(None)) {
@@ -104,7 +110,9 @@ impl ServerCertVerifier for ServerVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         if self.trusted.iter().any(|trusted| trusted == leaf) {
-            return self.check_trusted(leaf, host, now).map(|()| ServerCertVerified::assertion());
+            return self
+                .check_trusted(leaf, host, now)
+                .map(|()| ServerCertVerified::assertion());
         }
 
         let mut pinned_roots = RootCertStore::empty();

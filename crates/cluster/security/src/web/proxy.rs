@@ -30,16 +30,21 @@ impl Proxy {
             let values = [name.to_owned(), name.to_lowercase()]
                 .into_iter()
                 .filter_map(|spelling| read_variable(&spelling));
-            values.map(|value| value.trim().to_owned()).find(|value| !value.is_empty())
+            values
+                .map(|value| value.trim().to_owned())
+                .find(|value| !value.is_empty())
         };
-        let Some(proxy) = setting("HTTPS_PROXY") else { return Ok(None) };
+        let Some(proxy) = setting("HTTPS_PROXY") else {
+            return Ok(None);
+        };
         if url.scheme_str() != Some("https") || url.host().is_some_and(is_loopback) {
             return Ok(None);
         }
 
         // The library ignores a proxy URL that it cannot parse. So check `NO_PROXY` with a placeholder, and the real URL below.
-        let exceptions =
-            Matcher::builder().https("proxy").no(setting("NO_PROXY").unwrap_or_default());
+        let exceptions = Matcher::builder()
+            .https("proxy")
+            .no(setting("NO_PROXY").unwrap_or_default());
         if exceptions.build().intercept(url).is_none() {
             return Ok(None);
         }
@@ -131,7 +136,11 @@ mod tests {
 
     #[test]
     fn an_unusable_proxy_is_named_where_it_is_needed() {
-        for proxy in ["socks5://proxy.example", "https://proxy.example", "http://a b"] {
+        for proxy in [
+            "socks5://proxy.example",
+            "https://proxy.example",
+            "http://a b",
+        ] {
             assert!(
                 proxy_for("https://store.example", proxy)
                     .unwrap_err()
@@ -145,12 +154,18 @@ mod tests {
     #[tokio::test]
     async fn a_tunnel_carries_the_login_and_a_refusal_names_the_proxy() {
         let env = Sim::new(1).env();
-        let mut listener = env.net.listen("127.0.0.1:3128".parse().unwrap()).await.unwrap();
-        let proxy =
-            proxy_for("https://store.example", "http://ada:a%40b@127.0.0.1:3128").unwrap().unwrap();
-        for (status, expected) in
-            [("200 OK", None), ("407 No", Some("407 Proxy Authentication Required"))]
-        {
+        let mut listener = env
+            .net
+            .listen("127.0.0.1:3128".parse().unwrap())
+            .await
+            .unwrap();
+        let proxy = proxy_for("https://store.example", "http://ada:a%40b@127.0.0.1:3128")
+            .unwrap()
+            .unwrap();
+        for (status, expected) in [
+            ("200 OK", None),
+            ("407 No", Some("407 Proxy Authentication Required")),
+        ] {
             let serving = async {
                 let (mut stream, _) = listener.accept().await.unwrap();
                 let mut request = Vec::with_capacity(1_000);
@@ -163,7 +178,10 @@ mod tests {
             };
             let (request, outcome) = tokio::join!(serving, proxy.tunnel(&env, "store.example:443"));
 
-            assert!(request.starts_with("CONNECT store.example:443 "), "{request}");
+            assert!(
+                request.starts_with("CONNECT store.example:443 "),
+                "{request}"
+            );
             assert!(request.contains("Basic YWRhOmFAYg=="), "{request}");
             let expected = expected.map(|status| format!("the proxy 127.0.0.1:3128 of HTTPS_PROXY: it answered {status} for store.example:443"));
             assert_eq!(outcome.err().map(|error| error.to_string()), expected);

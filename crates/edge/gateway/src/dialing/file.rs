@@ -63,7 +63,10 @@ impl ClientFile {
         let raw_properties = librdkafka_properties
             .map_or_else(|| read_properties(&display_path, bytes), Ok)
             .map_err(to_settings_error)?;
-        let mut file = ClientFile { display_path, entries: BTreeMap::new() };
+        let mut file = ClientFile {
+            display_path,
+            entries: BTreeMap::new(),
+        };
 
         for (key, value) in &raw_properties {
             // A stray backslash makes the next line a part of the value. Error messages quote these values, so that could reveal a secret.
@@ -78,10 +81,14 @@ impl ClientFile {
             } else {
                 value.clone()
             };
-            if file.entries.get(&name).is_some_and(|earlier| *earlier != value) {
-                return Err(
-                    file.error(format_args!("{key} contradicts another name of the same setting"))
-                );
+            if file
+                .entries
+                .get(&name)
+                .is_some_and(|earlier| *earlier != value)
+            {
+                return Err(file.error(format_args!(
+                    "{key} contradicts another name of the same setting"
+                )));
             }
             file.entries.insert(name, value);
         }
@@ -128,7 +135,10 @@ impl ClientFile {
             SecurityProtocol::from_name(value)
                 .is_some_and(|protocol| protocol != SecurityProtocol::Plaintext)
         };
-        let mut entries = self.entries.iter().filter(|(key, _)| !keys::is_ignored(key));
+        let mut entries = self
+            .entries
+            .iter()
+            .filter(|(key, _)| !keys::is_ignored(key));
         match entries.find(|(_, value)| is_secure_protocol(value)) {
             None => Ok(()),
             Some((key, value)) => Err(self.error(format_args!(
@@ -147,7 +157,10 @@ impl ClientFile {
                     .is_some_and(|config| config.contains("Krb5LoginModule"));
                 has_module
                     || (self.user().is_none()
-                        && self.entries.keys().any(|key| key.starts_with("sasl.kerberos.")))
+                        && self
+                            .entries
+                            .keys()
+                            .any(|key| key.starts_with("sasl.kerberos.")))
             }
         };
         if is_kerberos {
@@ -175,11 +188,14 @@ impl ClientFile {
     }
 
     pub(super) fn jaas_option(&self, name: &str) -> Option<String> {
-        self.jaas_options().get(name).map(|value| value.expose_text().to_owned())
+        self.jaas_options()
+            .get(name)
+            .map(|value| value.expose_text().to_owned())
     }
 
     pub(super) fn user(&self) -> Option<String> {
-        self.jaas_option("username").or_else(|| self.get("sasl.username").map(str::to_owned))
+        self.jaas_option("username")
+            .or_else(|| self.get("sasl.username").map(str::to_owned))
     }
 
     /// The password of [`ClientFile::user`].
@@ -208,9 +224,14 @@ impl ClientFile {
             && value
                 .chars()
                 .all(|character| character.is_ascii_alphanumeric() || "._-".contains(character));
-        let setting =
-            if is_word { format!("{key}={value}") } else { format!("the value of {key}") };
-        self.error(format_args!("{setting} is not one that Walser knows; it has {supported}"))
+        let setting = if is_word {
+            format!("{key}={value}")
+        } else {
+            format!("the value of {key}")
+        };
+        self.error(format_args!(
+            "{setting} is not one that Walser knows; it has {supported}"
+        ))
     }
 }
 
@@ -218,9 +239,11 @@ impl ClientFile {
 fn has_secret_key(text: &str) -> bool {
     let is_separator =
         |character: char| character == '=' || character == ':' || character.is_whitespace();
-    SECRET_KEYS
-        .iter()
-        .any(|key| text.split(key).skip(1).any(|after| after.starts_with(is_separator)))
+    SECRET_KEYS.iter().any(|key| {
+        text.split(key)
+            .skip(1)
+            .any(|after| after.starts_with(is_separator))
+    })
 }
 
 impl fmt::Debug for ClientFile {

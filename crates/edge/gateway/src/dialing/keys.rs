@@ -10,8 +10,14 @@ pub(super) const REGISTRY_PREFIX: &str = "schema.registry.";
 const ALIASES: [(&str, &str); 8] = [
     ("metadata.broker.list", "bootstrap.servers"),
     ("sasl.mechanisms", "sasl.mechanism"),
-    ("sasl.oauthbearer.client.id", "sasl.oauthbearer.client.credentials.client.id"),
-    ("sasl.oauthbearer.client.secret", "sasl.oauthbearer.client.credentials.client.secret"),
+    (
+        "sasl.oauthbearer.client.id",
+        "sasl.oauthbearer.client.credentials.client.id",
+    ),
+    (
+        "sasl.oauthbearer.client.secret",
+        "sasl.oauthbearer.client.credentials.client.secret",
+    ),
     ("ssl.ca.location", "ssl.truststore.location"),
     ("ssl.ca.pem", "ssl.truststore.certificates"),
     ("ssl.certificate.pem", "ssl.keystore.certificate.chain"),
@@ -19,8 +25,14 @@ const ALIASES: [(&str, &str); 8] = [
 ];
 
 /// The prefixes of the security settings for the broker.
-const BROKER_SECURITY_PREFIXES: [&str; 6] =
-    ["ssl.", "sasl.", "security.", "https.", "enable.ssl.", "enable.sasl."];
+const BROKER_SECURITY_PREFIXES: [&str; 6] = [
+    "ssl.",
+    "sasl.",
+    "security.",
+    "https.",
+    "enable.ssl.",
+    "enable.sasl.",
+];
 const REGISTRY_AUTH_PREFIXES: [&str; 2] = ["basic.auth.", "bearer.auth."];
 
 const USED_TLS_KEYS: [&str; 13] = [
@@ -106,8 +118,10 @@ const FIXED_VALUES: [(&str, &str); 3] = [
 ];
 
 /// The suffixes of the Java classes that get a token as Walser does: Kafka's, and Strimzi's.
-const LOGIN_HANDLERS: [&str; 2] =
-    [".OAuthBearerLoginCallbackHandler", ".JaasClientOauthLoginCallbackHandler"];
+const LOGIN_HANDLERS: [&str; 2] = [
+    ".OAuthBearerLoginCallbackHandler",
+    ".JaasClientOauthLoginCallbackHandler",
+];
 
 /// The server that a key configures.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -119,8 +133,10 @@ pub(super) enum Server {
 /// Normalizes a key to the name under which a [`ClientFile`] stores it. A key for the registry always begins with [`REGISTRY_PREFIX`].
 pub(super) fn java_name(key: &str) -> String {
     let (server, bare_key) = split_server(key);
-    let name =
-        ALIASES.iter().find(|(alias, _)| *alias == bare_key).map_or(bare_key, |(_, name)| name);
+    let name = ALIASES
+        .iter()
+        .find(|(alias, _)| *alias == bare_key)
+        .map_or(bare_key, |(_, name)| name);
     match server {
         Server::Broker => name.to_owned(),
         Server::Registry => format!("{REGISTRY_PREFIX}{name}"),
@@ -129,8 +145,12 @@ pub(super) fn java_name(key: &str) -> String {
 
 /// Whether these keys come from a librdkafka properties file: one is specific to librdkafka, and none needs Java's escapes.
 pub(super) fn is_librdkafka_file<'a>(mut keys: impl Iterator<Item = &'a String> + Clone) -> bool {
-    const LIBRDKAFKA_KEYS: [&str; 4] =
-        ["sasl.username", "sasl.password", "ssl.certificate.location", "ssl.key.location"];
+    const LIBRDKAFKA_KEYS: [&str; 4] = [
+        "sasl.username",
+        "sasl.password",
+        "ssl.certificate.location",
+        "ssl.key.location",
+    ];
     let is_librdkafka_key = |key: &String| {
         LIBRDKAFKA_KEYS.contains(&key.as_str()) || ALIASES.iter().any(|(alias, _)| alias == key)
     };
@@ -186,7 +206,10 @@ pub(super) fn allowed_values(key: &str, server: Server) -> AllowedValues<'_> {
         return AllowedValues::Anything;
     }
 
-    match FIXED_VALUES.iter().find(|(fixed_key, _)| *fixed_key == bare_key) {
+    match FIXED_VALUES
+        .iter()
+        .find(|(fixed_key, _)| *fixed_key == bare_key)
+    {
         Some((_, supported)) => AllowedValues::Only(supported),
         None if has_any_prefix(bare_key, &REGISTRY_AUTH_PREFIXES) => {
             AllowedValues::Nothing(bare_key)

@@ -46,7 +46,10 @@ pub(super) fn oauth_credentials(
     };
     let Some(url) = property_or_jaas_option(file, TOKEN_URL_KEY, &["oauth.token.endpoint.uri"])
     else {
-        let token = file.jaas_option("oauth.access.token").map(Secret::new).or(password);
+        let token = file
+            .jaas_option("oauth.access.token")
+            .map(Secret::new)
+            .or(password);
         login.password = token.ok_or_else(|| {
             file.error(format_args!(
                 "OAUTHBEARER needs {TOKEN_URL_KEY}, or a token as the password"
@@ -56,8 +59,11 @@ pub(super) fn oauth_credentials(
     };
 
     // A `file:` URL names a file that holds the token, so it needs no client credentials.
-    let client =
-        if url.starts_with("file:") { OauthClient::default() } else { read_oauth_client(file)? };
+    let client = if url.starts_with("file:") {
+        OauthClient::default()
+    } else {
+        read_oauth_client(file)?
+    };
     if login.user.is_empty() {
         login.user.clone_from(&client.id);
     }
@@ -94,10 +100,14 @@ fn read_oauth_client(file: &ClientFile) -> Result<OauthClient, ClientSettingsErr
 
     // Strimzi's handler has its TLS settings among the JAAS options, with the prefix `oauth.`.
     let mut tls = TlsSettings::read(|key| {
-        file.jaas_option(key).or_else(|| file.jaas_option(&format!("oauth.{key}")))
+        file.jaas_option(key)
+            .or_else(|| file.jaas_option(&format!("oauth.{key}")))
     });
     // `probe` is librdkafka's word for the certificate authorities of the operating system.
-    if let Some(path) = file.get("https.ca.location").filter(|path| *path != "probe") {
+    if let Some(path) = file
+        .get("https.ca.location")
+        .filter(|path| *path != "probe")
+    {
         tls.truststore = Some(KeyStoreSource::File(path.into(), Secret::default()));
     }
     if let Some(pem) = file.get("https.ca.pem") {
@@ -125,7 +135,10 @@ fn sasl_extensions(file: &ClientFile) -> Vec<(String, String)> {
         extensions.extend(name.map(|name| (name.to_owned(), value.expose_text().to_owned())));
     }
 
-    let configured_pairs = file.get("sasl.oauthbearer.extensions").unwrap_or_default().split(',');
+    let configured_pairs = file
+        .get("sasl.oauthbearer.extensions")
+        .unwrap_or_default()
+        .split(',');
     for (name, value) in configured_pairs.filter_map(|item| item.split_once('=')) {
         extensions.push((name.trim().to_owned(), value.trim().to_owned()));
     }

@@ -30,10 +30,12 @@ pub(super) fn expand(
     let mut rest = value;
     while let Some((before, after_opening)) = rest.split_once("${") {
         expanded += before;
-        let reference = after_opening.split_once('}').and_then(|(reference, after)| {
-            let (name, argument) = reference.split_once(':')?;
-            Some((name, argument, after))
-        });
+        let reference = after_opening
+            .split_once('}')
+            .and_then(|(reference, after)| {
+                let (name, argument) = reference.split_once(':')?;
+                Some((name, argument, after))
+            });
 
         if let Some((name, argument, after)) = reference
             && let Some(provider) = find_provider(name, entries)?
@@ -54,17 +56,21 @@ fn find_provider(
     entries: &BTreeMap<String, String>,
 ) -> Result<Option<Provider>, String> {
     let class = entries.get(&format!("config.providers.{name}.class"));
-    Ok(Some(match (class.and_then(|class| class.rsplit('.').next()), name) {
-        (Some("EnvVarConfigProvider"), _) | (None, "env") => Provider::Environment,
-        (Some("FileConfigProvider"), _) | (None, "file") => Provider::File,
-        (Some("DirectoryConfigProvider"), _) | (None, "dir" | "directory") => Provider::Directory,
-        (Some(_), _) => {
-            return Err(format!(
-                "needs the config provider '{name}'; Walser has env, file and dir"
-            ));
-        }
-        (None, _) => return Ok(None),
-    }))
+    Ok(Some(
+        match (class.and_then(|class| class.rsplit('.').next()), name) {
+            (Some("EnvVarConfigProvider"), _) | (None, "env") => Provider::Environment,
+            (Some("FileConfigProvider"), _) | (None, "file") => Provider::File,
+            (Some("DirectoryConfigProvider"), _) | (None, "dir" | "directory") => {
+                Provider::Directory
+            }
+            (Some(_), _) => {
+                return Err(format!(
+                    "needs the config provider '{name}'; Walser has env, file and dir"
+                ));
+            }
+            (None, _) => return Ok(None),
+        },
+    ))
 }
 
 impl Provider {
@@ -92,7 +98,9 @@ impl Provider {
                 .ok_or_else(|| format!("needs the key {name} in {path}")),
             Provider::Directory => {
                 let bytes = read(&Path::new(path).join(name))?;
-                Ok(String::from_utf8_lossy(&bytes).trim_end_matches(['\r', '\n']).to_owned())
+                Ok(String::from_utf8_lossy(&bytes)
+                    .trim_end_matches(['\r', '\n'])
+                    .to_owned())
             }
         }
     }

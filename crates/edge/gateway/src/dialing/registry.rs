@@ -36,7 +36,9 @@ impl ClientFile {
 
     /// Reads the URL, credentials and TLS files for the schema registry. `None` if the file names no registry.
     pub fn registry(&self, env: &Env) -> Result<Option<RegistryAccess>, ClientSettingsError> {
-        let Some(url) = self.registry_url() else { return Ok(None) };
+        let Some(url) = self.registry_url() else {
+            return Ok(None);
+        };
         if self
             .get(BEARER_SOURCE)
             .is_some_and(|source| !source.eq_ignore_ascii_case("STATIC_TOKEN"))
@@ -45,14 +47,19 @@ impl ClientFile {
         }
         self.check_keys(Server::Registry)?;
 
-        let (user, password) = match self.get(BASIC_SOURCE).map(str::to_ascii_uppercase).as_deref()
+        let (user, password) = match self
+            .get(BASIC_SOURCE)
+            .map(str::to_ascii_uppercase)
+            .as_deref()
         {
             Some("SASL_INHERIT") => (self.user(), self.password()),
             Some("USER_INFO" | "URL") | None => {
                 let user_info = self.get("schema.registry.basic.auth.user.info");
                 let user_info =
                     user_info.map(|user_info| user_info.split_once(':').unwrap_or((user_info, "")));
-                user_info.map(|(user, password)| (user.to_owned(), Secret::new(password))).unzip()
+                user_info
+                    .map(|(user, password)| (user.to_owned(), Secret::new(password)))
+                    .unzip()
             }
             Some(_) => {
                 return Err(
@@ -64,7 +71,9 @@ impl ClientFile {
             url: url.to_owned(),
             user,
             password,
-            token: self.get("schema.registry.bearer.auth.token").map(Secret::new),
+            token: self
+                .get("schema.registry.bearer.auth.token")
+                .map(Secret::new),
             tls: tls::read_settings(env, self, REGISTRY_PREFIX)?,
         }))
     }

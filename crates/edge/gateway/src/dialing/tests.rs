@@ -4,7 +4,12 @@ use super::*;
 
 fn parse(text: &str) -> Result<ClientFile, ClientSettingsError> {
     let variable = |name: &str| (name == "PASSWORD").then(|| "secret".to_owned());
-    ClientFile::parse(&Env::system(), "client.properties".to_owned(), text.as_bytes(), &variable)
+    ClientFile::parse(
+        &Env::system(),
+        "client.properties".to_owned(),
+        text.as_bytes(),
+        &variable,
+    )
 }
 
 /// The login in words, or the error.
@@ -15,9 +20,17 @@ fn outcome(lines: &str) -> String {
     match resolved {
         Ok((_, login)) => {
             let login = login.unwrap();
-            let secret =
-                if login.token_source.is_some() { "issued" } else { login.password.expose_text() };
-            format!("{} {} {secret} {:?}", login.mechanism.name(), login.user, login.extensions)
+            let secret = if login.token_source.is_some() {
+                "issued"
+            } else {
+                login.password.expose_text()
+            };
+            format!(
+                "{} {} {secret} {:?}",
+                login.mechanism.name(),
+                login.user,
+                login.extensions
+            )
         }
         Err(error) => format!("{error:?}"),
     }
@@ -50,7 +63,10 @@ fn each_client_s_keys_give_the_same_token_endpoint() {
          oauth.client.id=ada oauth.client.secret=secret oauth.sasl.extension.pool=7;",
     ] {
         let found = outcome(&format!("sasl.mechanism=OAUTHBEARER\n{lines}"));
-        assert_eq!(found, r#"OAUTHBEARER ada issued [("pool", "7")]"#, "{lines}");
+        assert_eq!(
+            found, r#"OAUTHBEARER ada issued [("pool", "7")]"#,
+            "{lines}"
+        );
     }
 }
 
@@ -60,24 +76,60 @@ fn an_error_names_its_key_and_no_secret() {
         ("sasl.mechansim=PLAIN", "the key sasl.mechansim"),
         ("ssl.crl.location=revoked.pem", "the key ssl.crl.location"),
         ("sasl.mechanism=GSSAPI", "is for Kerberos"),
-        ("sasl.kerberos.service.name=kafka\nsasl.kerberos.keytab=ada.keytab", "is for Kerberos"),
+        (
+            "sasl.kerberos.service.name=kafka\nsasl.kerberos.keytab=ada.keytab",
+            "is for Kerberos",
+        ),
         (
             "sasl.jaas.config=com.sun.security.auth.module.Krb5LoginModule required useKeyTab=true;",
             "is for Kerberos",
         ),
-        ("sasl.mechanism=PLAIN\\\nssl.key.password=secret", "the value of sasl.mechanism"),
-        ("sasl.mechanism=PLAIN\nsasl.mechanisms=OAUTHBEARER", "sasl.mechanisms contradicts"),
-        ("enable.ssl.certificate.verification=false", "verification=false is not"),
-        ("sasl.login.callback.handler.class=com.example.Vault", "com.example.Vault"),
-        ("bootstrap.servers=a:1\\\nssl.key.password=secret", "ends with a backslash"),
-        ("ssl.truststore.location=ca.pem\\\nssl.key.password: secret", "ends with a backslash"),
-        ("ssl.truststore.location=ca.pem\\\nssl.key.password\tsecret", "ends with a backslash"),
-        ("sasl.password=secret${env:UNSET}", "sasl.password needs the variable UNSET"),
-        ("config.providers.vault.class=Vault\nsasl.password=${vault:a}", "provider 'vault'"),
-        ("sasl.mechanism=OAUTHBEARER", "needs sasl.oauthbearer.token.endpoint.url"),
+        (
+            "sasl.mechanism=PLAIN\\\nssl.key.password=secret",
+            "the value of sasl.mechanism",
+        ),
+        (
+            "sasl.mechanism=PLAIN\nsasl.mechanisms=OAUTHBEARER",
+            "sasl.mechanisms contradicts",
+        ),
+        (
+            "enable.ssl.certificate.verification=false",
+            "verification=false is not",
+        ),
+        (
+            "sasl.login.callback.handler.class=com.example.Vault",
+            "com.example.Vault",
+        ),
+        (
+            "bootstrap.servers=a:1\\\nssl.key.password=secret",
+            "ends with a backslash",
+        ),
+        (
+            "ssl.truststore.location=ca.pem\\\nssl.key.password: secret",
+            "ends with a backslash",
+        ),
+        (
+            "ssl.truststore.location=ca.pem\\\nssl.key.password\tsecret",
+            "ends with a backslash",
+        ),
+        (
+            "sasl.password=secret${env:UNSET}",
+            "sasl.password needs the variable UNSET",
+        ),
+        (
+            "config.providers.vault.class=Vault\nsasl.password=${vault:a}",
+            "provider 'vault'",
+        ),
+        (
+            "sasl.mechanism=OAUTHBEARER",
+            "needs sasl.oauthbearer.token.endpoint.url",
+        ),
     ] {
         let found = outcome(lines);
-        assert!(found.contains(part) && !found.contains("secret"), "{lines}: {found}");
+        assert!(
+            found.contains(part) && !found.contains("secret"),
+            "{lines}: {found}"
+        );
     }
 }
 
@@ -90,7 +142,12 @@ fn a_backslash_means_what_it_means_to_the_client_of_the_file() {
             [Some(password), Some("ada")]
         );
     }
-    assert_eq!(parse(r"ssl.key.password=a\\b\:").unwrap().get("ssl.key.password"), Some(r"a\b:"));
+    assert_eq!(
+        parse(r"ssl.key.password=a\\b\:")
+            .unwrap()
+            .get("ssl.key.password"),
+        Some(r"a\b:")
+    );
 }
 
 #[test]
@@ -113,12 +170,19 @@ fn a_registry_has_its_own_login_or_the_broker_s() {
         "basic.auth.credentials.source=SASL_INHERIT\nsasl.username=ada\nsasl.password=a:b",
     ] {
         let found = registry(lines).unwrap();
-        assert_eq!((&*found.url, found.user.as_deref()), ("https://a", Some("ada")), "{lines}");
+        assert_eq!(
+            (&*found.url, found.user.as_deref()),
+            ("https://a", Some("ada")),
+            "{lines}"
+        );
         assert_eq!(found.password, Some(Secret::new("a:b")), "{lines}");
     }
 
     let refusal = format!("{:?}", registry("bearer.auth.client.id=ada").unwrap_err());
-    assert!(refusal.contains("the key bearer.auth.client.id"), "{refusal}");
+    assert!(
+        refusal.contains("the key bearer.auth.client.id"),
+        "{refusal}"
+    );
 }
 
 #[test]
@@ -131,14 +195,21 @@ fn a_given_user_wins_over_the_file_s_token_endpoint() {
         password: Some(Secret::new("own")),
         ..ClientOverrides::default()
     };
-    let login =
-        resolve_connection_settings(&Env::system(), &file.unwrap(), given).unwrap().1.unwrap();
-    assert_eq!((login.password, login.token_source.is_none()), (Secret::new("own"), true));
+    let login = resolve_connection_settings(&Env::system(), &file.unwrap(), given)
+        .unwrap()
+        .1
+        .unwrap();
+    assert_eq!(
+        (login.password, login.token_source.is_none()),
+        (Secret::new("own"), true)
+    );
 }
 
 #[test]
 fn no_mix_of_separators_panics() {
-    let parts = ["${", "}", ":", "env", "PASSWORD", "é", "\\", "\n", "=", "\"", " "];
+    let parts = [
+        "${", "}", ":", "env", "PASSWORD", "é", "\\", "\n", "=", "\"", " ",
+    ];
     for mut seed in 0..50_000_usize {
         let mut lines = "sasl.jaas.config=".to_owned();
         while seed > 0 {
@@ -160,7 +231,11 @@ fn a_protocol_under_a_wrong_key_gives_no_plaintext() {
         .map(drop)
     };
 
-    for key in ["securty.protocol", "SECURITY_PROTOCOL", "spring.kafka.security.protocol"] {
+    for key in [
+        "securty.protocol",
+        "SECURITY_PROTOCOL",
+        "spring.kafka.security.protocol",
+    ] {
         let error = resolved(&format!("{key}=SASL_SSL\nsasl.username=ada")).unwrap_err();
         assert!(format!("{error:?}").contains(key), "{error:?}");
     }

@@ -38,7 +38,10 @@ pub(super) fn read_settings(
         pem.push(b'\n');
     }
     // An explicit key store takes precedence over the PEM settings.
-    if !pem.trim_ascii().is_empty() && file.get(&format!("{prefix}ssl.keystore.location")).is_none()
+    if !pem.trim_ascii().is_empty()
+        && file
+            .get(&format!("{prefix}ssl.keystore.location"))
+            .is_none()
     {
         tls.keystore = Some(KeyStoreSource::Text(Secret::new(pem)));
     }

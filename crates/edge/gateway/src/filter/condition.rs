@@ -212,7 +212,8 @@ impl Value<'_> {
         let left = self.as_float()?;
         let right = other.as_float()?;
         // Java puts NaN above every number.
-        left.partial_cmp(&right).or(Some(left.is_nan().cmp(&right.is_nan())))
+        left.partial_cmp(&right)
+            .or(Some(left.is_nan().cmp(&right.is_nan())))
     }
 
     fn as_integer(&self) -> Option<i128> {
@@ -230,7 +231,10 @@ impl Value<'_> {
             Value::Float(number) => Some(*number),
             Value::Text(text) => {
                 let text = text.trim();
-                text.strip_suffix(['d', 'D', 'f', 'F']).unwrap_or(text).parse().ok()
+                text.strip_suffix(['d', 'D', 'f', 'F'])
+                    .unwrap_or(text)
+                    .parse()
+                    .ok()
             }
             Value::Null | Value::Boolean(_) => None,
         }

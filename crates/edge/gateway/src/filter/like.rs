@@ -42,10 +42,13 @@ impl Like {
             return self.pieces.iter().all(|piece| piece_matches(piece, &text));
         };
 
-        let Some((head, mut rest)) = text.split_at_checked(first.len()) else { return false };
+        let Some((head, mut rest)) = text.split_at_checked(first.len()) else {
+            return false;
+        };
         for piece in middle.iter().filter(|piece| !piece.is_empty()) {
-            let Some(position) =
-                rest.windows(piece.len()).position(|window| piece_matches(piece, window))
+            let Some(position) = rest
+                .windows(piece.len())
+                .position(|window| piece_matches(piece, window))
             else {
                 return false;
             };

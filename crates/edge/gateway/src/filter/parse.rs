@@ -13,8 +13,12 @@ use crate::error::{Error, Kind, Result};
 use crate::limits::FILTER_DEPTH_MAX;
 
 /// Each operator with the order that it tests, and whether that is negated.
-const COMPARISON_OPERATORS: [(&str, Ordering, bool); 4] =
-    [("<", Less, false), (">", Greater, false), ("<=", Greater, true), (">=", Less, true)];
+const COMPARISON_OPERATORS: [(&str, Ordering, bool); 4] = [
+    ("<", Less, false),
+    (">", Greater, false),
+    ("<=", Greater, true),
+    (">=", Less, true),
+];
 
 const SUBSTRING_OPERATORS: [(&str, TextPosition); 3] = [
     ("CONTAINS", TextPosition::Anywhere),
@@ -24,7 +28,10 @@ const SUBSTRING_OPERATORS: [(&str, TextPosition); 3] = [
 
 /// Parses an SQL condition. Fails if any text follows it.
 pub(super) fn sql(text: &str, dialect: Dialect) -> Result<Filter> {
-    let mut parser = Parser { tokens: tokens::tokenize(text, dialect)?, dialect };
+    let mut parser = Parser {
+        tokens: tokens::tokenize(text, dialect)?,
+        dialect,
+    };
     // Reversed, so that the parser can pop the next token.
     parser.tokens.reverse();
     let filter = parser.parse_disjunction(0)?;
@@ -44,7 +51,11 @@ struct Parser<'a> {
 impl Filter {
     /// Wraps the filter in `NOT` if `is_negated`.
     fn negated_if(self, is_negated: bool) -> Filter {
-        if is_negated { Filter::Not(Box::new(self)) } else { self }
+        if is_negated {
+            Filter::Not(Box::new(self))
+        } else {
+            self
+        }
     }
 }
 
@@ -56,7 +67,9 @@ fn require_condition(filter: Filter) -> Result<Filter> {
             | Filter::Arithmetic(..)
             | Filter::Constant(Value::Integer(_) | Value::Float(_) | Value::Text(_))
     );
-    Kind::BadFilter.ensure(!is_value, "a number or a text is no condition").map(|()| filter)
+    Kind::BadFilter
+        .ensure(!is_value, "a number or a text is no condition")
+        .map(|()| filter)
 }
 
 /// Builds the test that `left` compares to `right` as `ordering`. Fails unless both operands can be numbers.
@@ -73,9 +86,15 @@ fn build_comparison(left: &Filter, ordering: Ordering, right: Filter) -> Result<
 
     // A number in quotes may stand on the left.
     let is_left_valid = may_be_number(left) || matches!(left, Filter::Constant(Value::Text(_)));
-    Kind::BadFilter
-        .ensure(is_left_valid && may_be_number(&right), "<, > and BETWEEN compare numbers")?;
-    Ok(Filter::Compare(Box::new(left.clone()), ordering, Box::new(right)))
+    Kind::BadFilter.ensure(
+        is_left_valid && may_be_number(&right),
+        "<, > and BETWEEN compare numbers",
+    )?;
+    Ok(Filter::Compare(
+        Box::new(left.clone()),
+        ordering,
+        Box::new(right),
+    ))
 }
 
 /// The nesting depth one level down. Fails at `FILTER_DEPTH_MAX`.
@@ -102,9 +121,11 @@ impl Parser<'_> {
     ) -> Result<Filter> {
         match <[Filter; 1]>::try_from(self.parse_list(separator, parse_operand)?) {
             Ok([only]) => Ok(only),
-            Err(operands) => {
-                operands.into_iter().map(require_condition).collect::<Result<_>>().map(combine)
-            }
+            Err(operands) => operands
+                .into_iter()
+                .map(require_condition)
+                .collect::<Result<_>>()
+                .map(combine),
         }
     }
 
@@ -121,14 +142,20 @@ impl Parser<'_> {
     /// Parses a chain of `=`, `<>`, `!=` and `IS [NOT] NULL`.
     fn parse_equality(&mut self, mut depth: usize) -> Result<Filter> {
         let mut left = self.parse_comparison(depth)?;
-        while let Some(operator) =
-            ["=", "<>", "!=", "IS"].into_iter().find(|operator| self.consume_if(operator))
+        while let Some(operator) = ["=", "<>", "!=", "IS"]
+            .into_iter()
+            .find(|operator| self.consume_if(operator))
         {
             depth = increment_depth(depth)?;
-            let is_negated =
-                if operator == "IS" { self.consume_if("NOT") } else { operator != "=" };
+            let is_negated = if operator == "IS" {
+                self.consume_if("NOT")
+            } else {
+                operator != "="
+            };
             let right = match operator {
-                "IS" => self.expect_token("NULL").map(|()| Filter::Constant(Value::Null))?,
+                "IS" => self
+                    .expect_token("NULL")
+                    .map(|()| Filter::Constant(Value::Null))?,
                 _ => self.parse_comparison(depth)?,
             };
             left = match right {
@@ -147,17 +174,26 @@ impl Parser<'_> {
         let mut left = self.parse_sum(depth)?;
         loop {
             let is_negated = self.consume_if("NOT");
-            left = if let Some((_, position)) =
-                SUBSTRING_OPERATORS.into_iter().find(|(keyword, _)| self.consume_if(keyword))
+            left = if let Some((_, position)) = SUBSTRING_OPERATORS
+                .into_iter()
+                .find(|(keyword, _)| self.consume_if(keyword))
             {
                 let Filter::Constant(Value::Text(substring)) = self.parse_operand(depth)? else {
                     return Err(Kind::BadFilter
                         .error("CONTAINS, STARTSWITH and ENDSWITH need a text in quotes"));
                 };
-                Filter::Substring(Box::new(left), position, substring.into_owned(), !is_negated)
+                Filter::Substring(
+                    Box::new(left),
+                    position,
+                    substring.into_owned(),
+                    !is_negated,
+                )
             } else if self.consume_if("LIKE") {
                 let pattern = self.parse_string()?;
-                let escape = self.consume_if("ESCAPE").then(|| self.parse_string()).transpose()?;
+                let escape = self
+                    .consume_if("ESCAPE")
+                    .then(|| self.parse_string())
+                    .transpose()?;
                 let escape = escape.and_then(|text| text.chars().next());
                 Filter::Like(Box::new(left), Like::new(&pattern, escape)).negated_if(is_negated)
             } else if self.consume_if("IN") {
@@ -173,8 +209,9 @@ impl Parser<'_> {
                 // `BETWEEN` is the negation of "below or above".
                 let outside_range = Filter::Or(vec![below, above]);
                 outside_range.negated_if(!is_negated)
-            } else if let Some((_, ordering, is_opposite)) =
-                COMPARISON_OPERATORS.into_iter().find(|(operator, ..)| self.consume_if(operator))
+            } else if let Some((_, ordering, is_opposite)) = COMPARISON_OPERATORS
+                .into_iter()
+                .find(|(operator, ..)| self.consume_if(operator))
             {
                 build_comparison(&left, ordering, self.parse_sum(depth)?)?
                     .negated_if(is_negated != is_opposite)
@@ -216,8 +253,11 @@ impl Parser<'_> {
             .find(|operator| self.dialect == Dialect::Jms && self.consume_if(operator))
         {
             depth = increment_depth(depth)?;
-            left =
-                Filter::Arithmetic(Box::new(left), operator, Box::new(parse_operand(self, depth)?));
+            left = Filter::Arithmetic(
+                Box::new(left),
+                operator,
+                Box::new(parse_operand(self, depth)?),
+            );
         }
         Ok(left)
     }
@@ -280,7 +320,11 @@ impl Parser<'_> {
 
     /// Consumes the next token, and fails unless it is this keyword or operator.
     fn expect_token(&mut self, token: &str) -> Result<()> {
-        if self.consume_if(token) { Ok(()) } else { Err(self.expected_error(token)) }
+        if self.consume_if(token) {
+            Ok(())
+        } else {
+            Err(self.expected_error(token))
+        }
     }
 
     fn expected_error(&self, what: &str) -> Error {

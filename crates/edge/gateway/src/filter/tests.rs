@@ -20,8 +20,10 @@ fn check(kind: i32, expressions: &[&str], expected: Option<bool>) {
     ];
 
     let headers = headers.map(|(name, value)| (name, Some(value.as_bytes())));
-    let bytes =
-        BatchBuilder::new(Codec::None).push(Timestamp(0), None, None, &headers).build().unwrap();
+    let bytes = BatchBuilder::new(Codec::None)
+        .push(Timestamp(0), None, None, &headers)
+        .build()
+        .unwrap();
     let batch = Batch::parse(&bytes).unwrap();
     let entry = Entry {
         offset: Offset(0),
@@ -30,9 +32,15 @@ fn check(kind: i32, expressions: &[&str], expected: Option<bool>) {
     };
     let run = |text: &str| {
         Some(
-            Filter::parse(&Expression { kind, expression: text.to_owned() })
-                .ok()?
-                .matches(&Properties { topic_partition: ("t", 0), entry: &entry }),
+            Filter::parse(&Expression {
+                kind,
+                expression: text.to_owned(),
+            })
+            .ok()?
+            .matches(&Properties {
+                topic_partition: ("t", 0),
+                entry: &entry,
+            }),
         )
     };
 
@@ -56,7 +64,13 @@ fn tags() {
 fn conditions() {
     check(
         SQL_KIND,
-        &["n > 9", "n>=10 and n<=1e1", "n = 10.0", "-1 < n", "n BETWEEN 10 AND 11 AND vip = TRUE"],
+        &[
+            "n > 9",
+            "n>=10 and n<=1e1",
+            "n = 10.0",
+            "-1 < n",
+            "n BETWEEN 10 AND 11 AND vip = TRUE",
+        ],
         Some(true),
     );
     check(
@@ -71,12 +85,21 @@ fn conditions() {
     );
     check(
         SQL_KIND,
-        &["n = 10 OR n = 1 AND FALSE", "id <> 9007199254740992", "note STARTSWITH 'it'"],
+        &[
+            "n = 10 OR n = 1 AND FALSE",
+            "id <> 9007199254740992",
+            "note STARTSWITH 'it'",
+        ],
         Some(true),
     );
     check(
         SQL_KIND,
-        &["(n = 10 OR n = 1) AND FALSE", "n = '10.0'", "n NOT BETWEEN 1 AND 10", "n NOT IN (10)"],
+        &[
+            "(n = 10 OR n = 1) AND FALSE",
+            "n = '10.0'",
+            "n NOT BETWEEN 1 AND 10",
+            "n NOT IN (10)",
+        ],
         Some(false),
     );
     check(
@@ -101,12 +124,23 @@ fn conditions() {
 fn a_missing_property_is_unknown() {
     check(
         SQL_KIND,
-        &["x IS NULL", "n IS NOT NULL", "x = 1 OR n = 10", "NOT (x = 1 AND n = 1)"],
+        &[
+            "x IS NULL",
+            "n IS NOT NULL",
+            "x = 1 OR n = 10",
+            "NOT (x = 1 AND n = 1)",
+        ],
         Some(true),
     );
     check(
         SQL_KIND,
-        &["x = 1", "x <> 1", "NOT x = 1", "NOT (x = 1 OR n = 1)", "note <= 1"],
+        &[
+            "x = 1",
+            "x <> 1",
+            "NOT x = 1",
+            "NOT (x = 1 OR n = 1)",
+            "note <= 1",
+        ],
         Some(false),
     );
 }
@@ -133,5 +167,9 @@ fn what_apache_delivers_matches() {
         ],
         Some(true),
     );
-    check(SQL_KIND, &["content-type = 'json'", "NOT n = 1", "n != 1.5"], Some(true));
+    check(
+        SQL_KIND,
+        &["content-type = 'json'", "NOT n = 1", "n != 1.5"],
+        Some(true),
+    );
 }

@@ -5,7 +5,9 @@ use super::condition::Value;
 use crate::error::{Error, Kind, Result};
 
 /// Operators and punctuation. Longer ones come first, so that `<=` is not read as `<`.
-const OPERATORS: [&str; 12] = ["<>", "!=", "<=", ">=", "=", "<", ">", "(", ")", ",", "+", "-"];
+const OPERATORS: [&str; 12] = [
+    "<>", "!=", "<=", ">=", "=", "<", ">", "(", ")", ",", "+", "-",
+];
 
 const KEYWORDS: [&str; 12] = [
     "AND",
@@ -36,7 +38,9 @@ pub(super) fn tokenize(mut rest: &str, dialect: Dialect) -> Result<Vec<(Token<'_
     loop {
         rest = rest.trim_start();
         if let Some(comment) = rest.strip_prefix("--") {
-            rest = comment.split_once(['\n', '\r']).map_or("", |(_, after)| after);
+            rest = comment
+                .split_once(['\n', '\r'])
+                .map_or("", |(_, after)| after);
         } else if let Some(comment) = rest.strip_prefix("/*") {
             (_, rest) = comment
                 .split_once("*/")
@@ -44,7 +48,11 @@ pub(super) fn tokenize(mut rest: &str, dialect: Dialect) -> Result<Vec<(Token<'_
         } else if rest.is_empty() {
             return Ok(tokens);
         } else {
-            let jms_token = if dialect == Dialect::Jms { read_jms_token(rest) } else { None };
+            let jms_token = if dialect == Dialect::Jms {
+                read_jms_token(rest)
+            } else {
+                None
+            };
             let (token, after) = match jms_token {
                 Some(token_and_rest) => token_and_rest,
                 None => read_token(rest)?,
@@ -67,11 +75,16 @@ pub(super) fn expected_error(what: &str, rest: &str) -> Error {
 ///
 /// JMS has two more operators and two more keywords. A name ends at an operator, and may stand in double quotes.
 fn read_jms_token(text: &str) -> Option<(Token<'_>, &str)> {
-    if let Some(operator) = ["*", "/"].into_iter().find(|operator| text.starts_with(operator)) {
+    if let Some(operator) = ["*", "/"]
+        .into_iter()
+        .find(|operator| text.starts_with(operator))
+    {
         return Some((Token::Symbol(operator), &text[1..]));
     }
     if let Some(quoted) = text.strip_prefix('"') {
-        return quoted.split_once('"').map(|(name, rest)| (Token::Name(name), rest));
+        return quoted
+            .split_once('"')
+            .map(|(name, rest)| (Token::Name(name), rest));
     }
 
     let rest = text.trim_start_matches(|character: char| {
@@ -147,8 +160,11 @@ fn read_word(text: &str) -> (Token<'_>, &str) {
                 is_identifier_char(character) || ".-+".contains(character)
             })
             .len();
-    let (name, after) =
-        text.split_at(text.get(..end).and_then(|name| name.find("--")).unwrap_or(end));
+    let (name, after) = text.split_at(
+        text.get(..end)
+            .and_then(|name| name.find("--"))
+            .unwrap_or(end),
+    );
     (Token::Name(name), after)
 }
 
@@ -158,8 +174,9 @@ fn read_number(text: &str) -> Option<(Token<'_>, &str)> {
         text.trim_start_matches(|character: char| character.is_ascii_digit())
     }
     let after_integer_part = after_digits(text);
-    let after_fraction =
-        after_integer_part.strip_prefix('.').map_or(after_integer_part, after_digits);
+    let after_fraction = after_integer_part
+        .strip_prefix('.')
+        .map_or(after_integer_part, after_digits);
     let exponent = after_fraction
         .strip_prefix(['e', 'E'])
         .map(|signed| signed.strip_prefix(['+', '-']).unwrap_or(signed));

@@ -20,20 +20,35 @@ impl RequestHandler {
         self: Arc<RequestHandler>,
         request: SearchStep,
     ) -> Result<Response> {
-        let SearchStep { topic: (topic_name, topic_id), range, query } = request;
+        let SearchStep {
+            topic: (topic_name, topic_id),
+            range,
+            query,
+        } = request;
         let partition_index = range.partition;
         let offsets = range.offsets;
-        let partition =
-            self.replicas.topic(TopicRef::Id(topic_id))?.leader_partition(partition_index)?;
-        let direction = if range.is_backward { Direction::Backward } else { Direction::Forward };
-        let isolation =
-            if range.is_uncommitted { Isolation::ClientUncommitted } else { Isolation::Committed };
+        let partition = self
+            .replicas
+            .topic(TopicRef::Id(topic_id))?
+            .leader_partition(partition_index)?;
+        let direction = if range.is_backward {
+            Direction::Backward
+        } else {
+            Direction::Forward
+        };
+        let isolation = if range.is_uncommitted {
+            Isolation::ClientUncommitted
+        } else {
+            Isolation::Committed
+        };
 
         let downloads = self.replicas.downloads.clone();
         let search_step =
             read_with_download(&self.replicas.cold_reads, DOWNLOAD_TIMEOUT, move || {
-                let encoded_offset =
-                    query.term.encoded_offset(&topic_name, partition_index).map(Offset);
+                let encoded_offset = query
+                    .term
+                    .encoded_offset(&topic_name, partition_index)
+                    .map(Offset);
                 let matches = |record: &Record<'_>, offset: Offset, timestamp: Timestamp| {
                     let derive_id =
                         || derived_id(&topic_name, partition_index, offset.0, timestamp.0);

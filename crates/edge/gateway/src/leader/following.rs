@@ -16,7 +16,10 @@ use crate::stored::{FIRST_DELIVERY, PartitionId, Response, StoredRecord};
 
 impl RequestHandler {
     fn leader_partition_by_id(&self, id: PartitionId) -> Result<Arc<Partition>> {
-        Ok(self.replicas.topic(TopicRef::Id(id.topic_id()))?.leader_partition(id.number)?)
+        Ok(self
+            .replicas
+            .topic(TopicRef::Id(id.topic_id()))?
+            .leader_partition(id.number)?)
     }
 
     /// Reads committed records from offset `from`, and waits up to `max_wait` for the first. The response's `offset` is the next to read.
@@ -24,7 +27,11 @@ impl RequestHandler {
     /// If `from` is outside the log, the response has no records, and its `offset` is the log's start (with `is_early` set) or its end.
     pub(super) async fn read_committed(
         self: Arc<RequestHandler>,
-        Read { partition: id, from, wait: max_wait }: Read,
+        Read {
+            partition: id,
+            from,
+            wait: max_wait,
+        }: Read,
     ) -> Result<Response> {
         let from = Offset(from);
         let deadline = self.now().saturating_add(max_wait);
@@ -32,27 +39,33 @@ impl RequestHandler {
         loop {
             let partition = self.leader_partition_by_id(id)?;
             if from < partition.log_start() {
-                return Ok(Response { is_early: true, ..partition.log_start().into() });
+                return Ok(Response {
+                    is_early: true,
+                    ..partition.log_start().into()
+                });
             }
 
             let high_watermarks = [(partition.clone(), partition.high_watermark())];
-            let fetched =
-                match self.replicas.read_entries(&partition, from, Isolation::Committed).await {
-                    Ok(fetched) => fetched,
-                    // This node is still the leader after the wait, so the log was truncated.
-                    Err(PartitionReadError::OutOfRange { end, .. })
-                        if has_waited_for_metadata && !self.node.may_have_lost_leadership() =>
-                    {
-                        return Ok(end.into());
-                    }
-                    // The offset may come from a newer leader that this node does not know yet, so wait for the metadata and retry.
-                    Err(PartitionReadError::OutOfRange { .. }) => {
-                        sleep(METADATA_PROPAGATION_TIME).await;
-                        has_waited_for_metadata = true;
-                        continue;
-                    }
-                    Err(error) => return Err(error.into()),
-                };
+            let fetched = match self
+                .replicas
+                .read_entries(&partition, from, Isolation::Committed)
+                .await
+            {
+                Ok(fetched) => fetched,
+                // This node is still the leader after the wait, so the log was truncated.
+                Err(PartitionReadError::OutOfRange { end, .. })
+                    if has_waited_for_metadata && !self.node.may_have_lost_leadership() =>
+                {
+                    return Ok(end.into());
+                }
+                // The offset may come from a newer leader that this node does not know yet, so wait for the metadata and retry.
+                Err(PartitionReadError::OutOfRange { .. }) => {
+                    sleep(METADATA_PROPAGATION_TIME).await;
+                    has_waited_for_metadata = true;
+                    continue;
+                }
+                Err(error) => return Err(error.into()),
+            };
 
             let remaining = deadline.saturating_sub(self.now());
             if !fetched.offsets.is_empty() || remaining.is_zero() {
@@ -61,7 +74,10 @@ impl RequestHandler {
                     .into_iter()
                     .map(|entry| StoredRecord::new(id.number, FIRST_DELIVERY, entry))
                     .collect();
-                return Ok(Response { messages, ..fetched.offsets.end.into() });
+                return Ok(Response {
+                    messages,
+                    ..fetched.offsets.end.into()
+                });
             }
             timeout(remaining, wait_for_records(&high_watermarks)).await;
         }

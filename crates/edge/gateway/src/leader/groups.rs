@@ -61,11 +61,18 @@ impl RequestHandler {
             retention_ms: None,
             knows_member_epochs: true,
             transaction: None,
-            topics: vec![CommitTopic { topic: topic.to_string(), topic_id, partitions }],
+            topics: vec![CommitTopic {
+                topic: topic.to_string(),
+                topic_id,
+                partitions,
+            }],
         };
 
-        let GroupReply::CommitOffsets(topics) =
-            self.drivers.groups.request(GroupRequest::CommitOffsets(request)).await
+        let GroupReply::CommitOffsets(topics) = self
+            .drivers
+            .groups
+            .request(GroupRequest::CommitOffsets(request))
+            .await
         else {
             unreachable!("a commit got the reply of another request");
         };
@@ -100,8 +107,11 @@ impl RequestHandler {
             member: None,
         };
 
-        let GroupReply::FetchOffsets(topics) =
-            self.drivers.groups.request(GroupRequest::FetchOffsets(request)).await
+        let GroupReply::FetchOffsets(topics) = self
+            .drivers
+            .groups
+            .request(GroupRequest::FetchOffsets(request))
+            .await
         else {
             unreachable!("a request for offsets got the reply of another request");
         };

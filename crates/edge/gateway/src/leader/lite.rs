@@ -64,8 +64,9 @@ impl RequestHandler {
         selector: &dyn RecordSelector,
     ) -> Result<Response> {
         // After a timeout, there are no queues, and the response is empty.
-        let sources =
-            timeout(LEASE_TIME_MAX, self.queues_with_backlog(source)).await.transpose()?;
+        let sources = timeout(LEASE_TIME_MAX, self.queues_with_backlog(source))
+            .await
+            .transpose()?;
         let deadline = self.now() + LEASE_TIME_MAX;
         let mut leased = Vec::new();
         let mut leased_bytes = 0;
@@ -128,7 +129,10 @@ impl RequestHandler {
                 .collect();
             let appended = async {
                 // The sleep limits how often the queues are listed under steady appends.
-                tokio::join!(wait_for_records(&high_watermarks), env::clock::sleep(RESCAN_BACKOFF))
+                tokio::join!(
+                    wait_for_records(&high_watermarks),
+                    env::clock::sleep(RESCAN_BACKOFF)
+                )
             };
             tokio::select! {
                 Some(outcome) = waits.next() => return outcome,
@@ -151,13 +155,24 @@ impl RequestHandler {
                 Offset(self.resolve_offset(topic_partition, position).await?.offset)
             }
             KeySeekTarget::Offset(offset) => Offset(
-                offset.clamp(0, self.resolve_offset(topic_partition, Position::End).await?.offset),
+                offset.clamp(
+                    0,
+                    self.resolve_offset(topic_partition, Position::End)
+                        .await?
+                        .offset,
+                ),
             ),
             KeySeekTarget::Tail(count) => {
-                self.drivers.queues.offset_of_last_records(&group, &key, &partition, count).await?
+                self.drivers
+                    .queues
+                    .offset_of_last_records(&group, &key, &partition, count)
+                    .await?
             }
         };
-        self.drivers.queues.reset_keyed_queue(&group, &key, &partition, offset).await?;
+        self.drivers
+            .queues
+            .reset_keyed_queue(&group, &key, &partition, offset)
+            .await?;
         Ok(offset.into())
     }
 }

@@ -31,12 +31,19 @@ struct MessageSelector {
 
 impl RecordSelector for MessageSelector {
     fn matches(&self, partition: i32, entry: &Entry) -> bool {
-        self.filter.matches(&Properties { topic_partition: (&self.topic, partition), entry })
+        self.filter.matches(&Properties {
+            topic_partition: (&self.topic, partition),
+            entry,
+        })
     }
 
     fn ordering_key(&self, entry: &Entry) -> Option<OrderingKeyHash> {
         let record = entry.record();
-        let group = if self.orders_by_record_key { record.key? } else { message_group(&record)? };
+        let group = if self.orders_by_record_key {
+            record.key?
+        } else {
+            message_group(&record)?
+        };
         Some(BuildHasherDefault::<DefaultHasher>::new().hash_one(group))
     }
 }
@@ -80,9 +87,18 @@ impl RequestHandler {
         };
         let leased = self
             .subscription(&source)?
-            .lease(&source.partitions, partition_order, &lease, max_count, &selector)
+            .lease(
+                &source.partitions,
+                partition_order,
+                &lease,
+                max_count,
+                &selector,
+            )
             .await?;
-        Ok(Response { is_early: leased.is_none(), ..Response::from(leased.unwrap_or_default()) })
+        Ok(Response {
+            is_early: leased.is_none(),
+            ..Response::from(leased.unwrap_or_default())
+        })
     }
 
     /// Reads the messages that a consumer still holds under `lease_token` again, without a new lease. A consumer of RocketMQ lite topics has one queue for each, so all of those are searched.
@@ -101,7 +117,9 @@ impl RequestHandler {
         let mut leased = Vec::new();
         for source in sources {
             leased.extend(
-                self.subscription(&source)?.reread_leased(&source.partitions, &holder).await?,
+                self.subscription(&source)?
+                    .reread_leased(&source.partitions, &holder)
+                    .await?,
             );
         }
         Ok(Response::from(leased))
@@ -112,17 +130,27 @@ impl RequestHandler {
         self: Arc<RequestHandler>,
         request: AwaitRecords,
     ) -> Result<bool> {
-        let AwaitRecords { topic, from: fetch_offsets, is_committed, wait: max_wait } = request;
+        let AwaitRecords {
+            topic,
+            from: fetch_offsets,
+            is_committed,
+            wait: max_wait,
+        } = request;
         let topic = self.replicas.topic(TopicRef::Id(topic))?;
         let waiting = async {
             loop {
                 let mut high_watermarks = Vec::new();
                 for &(partition_index, offset) in &fetch_offsets {
                     // A bad partition or offset also ends the wait. The caller's next fetch reports the error.
-                    let Ok(partition) = topic.leader_partition(partition_index) else { return };
+                    let Ok(partition) = topic.leader_partition(partition_index) else {
+                        return;
+                    };
                     let high_watermark = partition.high_watermark();
-                    let visible_end =
-                        if is_committed { partition.last_stable_offset() } else { high_watermark };
+                    let visible_end = if is_committed {
+                        partition.last_stable_offset()
+                    } else {
+                        high_watermark
+                    };
                     // Keep waiting only if the offset is at the end, or among records that an open transaction hides.
                     if !(visible_end.0..=high_watermark.0).contains(&offset) {
                         return;
@@ -152,11 +180,25 @@ impl RequestHandler {
         disposition: Disposition,
     ) -> Result<Response> {
         let (_, partition) = topic_partition;
-        let topic_id = self.leader_partition(&topic_partition)?.id().topic_id.0.into_bytes();
-        let queue_id = QueueId { topic: topic_id, partition };
+        let topic_id = self
+            .leader_partition(&topic_partition)?
+            .id()
+            .topic_id
+            .0
+            .into_bytes();
+        let queue_id = QueueId {
+            topic: topic_id,
+            partition,
+        };
         self.drivers
             .leases
-            .update_lease(&group, queue_id, Offset(offset), lease_token, disposition.into())
+            .update_lease(
+                &group,
+                queue_id,
+                Offset(offset),
+                lease_token,
+                disposition.into(),
+            )
             .await?;
         Ok(Response::default())
     }
@@ -176,7 +218,10 @@ impl RequestHandler {
         let deadline = self.now().saturating_add(*max_wait);
         let mut next_offset = Offset(*offset);
         let matches = |entry: &Entry| {
-            filter.matches(&Properties { topic_partition: (topic, *partition_index), entry })
+            filter.matches(&Properties {
+                topic_partition: (topic, *partition_index),
+                entry,
+            })
         };
 
         loop {
@@ -236,12 +281,20 @@ impl RequestHandler {
     /// Reads committed messages that match the request's filter, and waits for the first. The response's `offset` is the next to read. Fails if the requested offset is beyond the end of the log.
     pub(super) async fn pull(&self, request: Pull) -> Result<Response> {
         let requested_offset = request.offset;
-        let PullResult { messages, next: next_offset, .. } = self.read_filtered(request).await?;
+        let PullResult {
+            messages,
+            next: next_offset,
+            ..
+        } = self.read_filtered(request).await?;
         Kind::OutOfRange.ensure(
             next_offset >= requested_offset,
             format_args!("the queue ends before the offset {requested_offset}"),
         )?;
-        Ok(Response { messages, offset: next_offset, ..Response::default() })
+        Ok(Response {
+            messages,
+            offset: next_offset,
+            ..Response::default()
+        })
     }
 
     /// Resolves a position (start, end or timestamp) to an offset. A timestamp after the last record gives the end.
@@ -256,22 +309,33 @@ impl RequestHandler {
         let (position, isolation) = match position {
             Position::Start => (OffsetSpec::Earliest, Isolation::Committed),
             Position::End => (OffsetSpec::Latest, Isolation::Committed),
-            Position::Time(timestamp_ms) => {
-                (OffsetSpec::Time(Timestamp(timestamp_ms)), Isolation::Committed)
-            }
+            Position::Time(timestamp_ms) => (
+                OffsetSpec::Time(Timestamp(timestamp_ms)),
+                Isolation::Committed,
+            ),
             Position::AfterWritten => (OffsetSpec::Latest, Isolation::Uncommitted),
-            Position::WrittenSince(timestamp_ms) => {
-                (OffsetSpec::Time(Timestamp(timestamp_ms)), Isolation::Uncommitted)
-            }
+            Position::WrittenSince(timestamp_ms) => (
+                OffsetSpec::Time(Timestamp(timestamp_ms)),
+                Isolation::Uncommitted,
+            ),
         };
         // Only a search by time falls back to `end_offset`.
         let end_offset = match (position, isolation) {
-            (OffsetSpec::Time(_), Isolation::Committed) => {
-                self.replicas.last_stable_offset(&partition).await.map_err(unavailable)?
-            }
+            (OffsetSpec::Time(_), Isolation::Committed) => self
+                .replicas
+                .last_stable_offset(&partition)
+                .await
+                .map_err(unavailable)?,
             _ => isolation.readable_end(&partition),
         };
-        let lookup = self.replicas.find_offset(&partition, position, isolation).await;
-        Ok(lookup.map_err(unavailable)?.offset.unwrap_or(end_offset).into())
+        let lookup = self
+            .replicas
+            .find_offset(&partition, position, isolation)
+            .await;
+        Ok(lookup
+            .map_err(unavailable)?
+            .offset
+            .unwrap_or(end_offset)
+            .into())
     }
 }

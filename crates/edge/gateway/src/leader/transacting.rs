@@ -11,7 +11,10 @@ use crate::request::{StepOutcome, TransactionStep};
 use crate::stored::TopicAndPartition;
 
 fn producer_of(producer: i64, epoch: i16) -> Producer {
-    Producer { id: ProducerId(producer), epoch: ProducerEpoch(epoch) }
+    Producer {
+        id: ProducerId(producer),
+        epoch: ProducerEpoch(epoch),
+    }
 }
 
 /// Maps an error of the transaction coordinator to the gateway's. Any other permanent error means that the transaction is over (`Ended`).
@@ -36,7 +39,12 @@ impl RequestHandler {
             TransactionStep::Probe(topic_partition) => {
                 self.check_writable(&topic_partition).await?;
             }
-            TransactionStep::Begin { producer, epoch, timeout, partitions } => {
+            TransactionStep::Begin {
+                producer,
+                epoch,
+                timeout,
+                partitions,
+            } => {
                 let begin = transactions.begin_for_gateway(
                     producer_of(producer, epoch),
                     timeout,
@@ -44,7 +52,12 @@ impl RequestHandler {
                 );
                 begin.await.map_err(to_gateway_error)?;
             }
-            TransactionStep::Store { topic_partition, topic, batch, is_delayed } => {
+            TransactionStep::Store {
+                topic_partition,
+                topic,
+                batch,
+                is_delayed,
+            } => {
                 self.append(
                     topic_partition,
                     Some(topic),
@@ -54,7 +67,11 @@ impl RequestHandler {
                 )
                 .await?;
             }
-            TransactionStep::End { producer, epoch, commits } => {
+            TransactionStep::End {
+                producer,
+                epoch,
+                commits,
+            } => {
                 let end = transactions.end_for_gateway(producer_of(producer, epoch), commits);
                 let is_committed = end.await.map_err(to_gateway_error)?;
                 return Ok(if is_committed {
@@ -64,7 +81,10 @@ impl RequestHandler {
                 });
             }
             TransactionStep::AwaitMarkers(producer) => {
-                transactions.await_markers(ProducerId(producer)).await.map_err(to_gateway_error)?;
+                transactions
+                    .await_markers(ProducerId(producer))
+                    .await
+                    .map_err(to_gateway_error)?;
             }
         }
         Ok(StepOutcome::Done)
@@ -79,6 +99,8 @@ impl RequestHandler {
         )?;
         let log_end = partition.stored_end();
         let epoch = partition.leader_epoch();
-        wait_for_acks(&partition, log_end, epoch).await.map_err(unavailable)
+        wait_for_acks(&partition, log_end, epoch)
+            .await
+            .map_err(unavailable)
     }
 }

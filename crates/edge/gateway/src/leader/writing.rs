@@ -50,16 +50,24 @@ impl RequestHandler {
             wait_for_acks(&partition, stored.last_offset.next(), epoch)
                 .await
                 .map_err(unavailable)?;
-            return Ok(self.duplicate_response(&partition, stored.first_offset()).await);
+            return Ok(self
+                .duplicate_response(&partition, stored.first_offset())
+                .await);
         }
 
         let verification = match kind {
             AppendKind::Transactional => transaction_verification(&partition, &batch)?,
             AppendKind::Idempotent => None,
         };
-        let AppendedBatches { info, end_offset: acknowledged_at, epoch, .. } =
-            append(&partition, &batch, Acks::All, verification)?;
-        wait_for_acks(&partition, acknowledged_at, epoch).await.map_err(unavailable)?;
+        let AppendedBatches {
+            info,
+            end_offset: acknowledged_at,
+            epoch,
+            ..
+        } = append(&partition, &batch, Acks::All, verification)?;
+        wait_for_acks(&partition, acknowledged_at, epoch)
+            .await
+            .map_err(unavailable)?;
 
         if info.is_duplicate && has_idempotency_key(&batch) {
             return Ok(self.duplicate_response(&partition, info.first_offset).await);
@@ -76,12 +84,20 @@ impl RequestHandler {
         partition: &Arc<Partition>,
         first_offset: Offset,
     ) -> Response {
-        let read_result =
-            self.replicas.read_entries(partition, first_offset, Isolation::Uncommitted).await;
-        let entry = read_result.ok().and_then(|fetched| fetched.entries.into_iter().next());
-        let timestamp =
-            entry.filter(|entry| entry.offset == first_offset).map(|entry| entry.timestamp.0);
-        Response { timestamp, ..first_offset.into() }
+        let read_result = self
+            .replicas
+            .read_entries(partition, first_offset, Isolation::Uncommitted)
+            .await;
+        let entry = read_result
+            .ok()
+            .and_then(|fetched| fetched.entries.into_iter().next());
+        let timestamp = entry
+            .filter(|entry| entry.offset == first_offset)
+            .map(|entry| entry.timestamp.0);
+        Response {
+            timestamp,
+            ..first_offset.into()
+        }
     }
 
     /// If a batch has an idempotency key and is already in the log, returns the stored batch and the current leader epoch.
@@ -91,11 +107,15 @@ impl RequestHandler {
         batch: &[u8],
     ) -> Option<(ProducedBatch, LeaderEpoch)> {
         let header = BatchHeader::parse(batch).ok()?;
-        let producer_id =
-            header.producer_id.filter(|producer_id| producer_id.is_idempotency_key())?;
+        let producer_id = header
+            .producer_id
+            .filter(|producer_id| producer_id.is_idempotency_key())?;
         let partition = self.leader_partition(topic_partition).ok()?;
         let epoch = partition.leader_epoch();
-        let stored = partition.log().ok()?.first_batch_of(producer_id, header.producer_epoch)?;
+        let stored = partition
+            .log()
+            .ok()?
+            .first_batch_of(producer_id, header.producer_epoch)?;
         let has_same_sequences = (stored.first_sequence, stored.last_sequence)
             == (header.base_sequence, header.last_sequence());
         has_same_sequences.then_some((stored, epoch))
@@ -125,10 +145,19 @@ impl RequestHandler {
         self: Arc<RequestHandler>,
         request: ConditionalAppend,
     ) -> Result<Option<StoredRecord>> {
-        let ConditionalAppend { partition: id, batch, from, key, header } = request;
-        let partition =
-            self.replicas.topic(TopicRef::Id(id.topic_id()))?.leader_partition(id.number)?;
-        self.validate_schemas(&(partition.id().topic.clone(), id.number), &batch).await?;
+        let ConditionalAppend {
+            partition: id,
+            batch,
+            from,
+            key,
+            header,
+        } = request;
+        let partition = self
+            .replicas
+            .topic(TopicRef::Id(id.topic_id()))?
+            .leader_partition(id.number)?;
+        self.validate_schemas(&(partition.id().topic.clone(), id.number), &batch)
+            .await?;
 
         let conflicts = move |entry: &Entry| {
             let record = entry.record();
@@ -150,7 +179,9 @@ impl RequestHandler {
             Err(ConditionalAppendError::Unreadable(error)) => return Err(unavailable(error)),
             Err(ConditionalAppendError::Rejected(error)) => return Err(error.into()),
         };
-        wait_for_acks(&partition, required_offset, epoch).await.map_err(unavailable)?;
+        wait_for_acks(&partition, required_offset, epoch)
+            .await
+            .map_err(unavailable)?;
 
         // A retry finds the record of its first attempt, which is not a conflict.
         let is_from_earlier_attempt = |entry: &Entry| {
@@ -181,7 +212,13 @@ impl RequestHandler {
         let duplicate_check = (attempt == Attempt::Retry).then_some(is_same_message);
         let delays = &self.drivers.delays;
         let offset = delays
-            .append_half_record(&partition, batch, first_check, quota_owner_of, duplicate_check)
+            .append_half_record(
+                &partition,
+                batch,
+                first_check,
+                quota_owner_of,
+                duplicate_check,
+            )
             .await?;
         Ok(offset.into())
     }
@@ -210,8 +247,14 @@ impl RequestHandler {
         expected: ExpectedMessage,
         deliver_at_ms: i64,
     ) -> Result<Response> {
-        let key = FiringKey { due_time: Timestamp(deliver_at_ms), original_offset: Offset(offset) };
-        let user = expected.owner.clone().filter(|owner| is_authenticated_owner(owner));
+        let key = FiringKey {
+            due_time: Timestamp(deliver_at_ms),
+            original_offset: Offset(offset),
+        };
+        let user = expected
+            .owner
+            .clone()
+            .filter(|owner| is_authenticated_owner(owner));
         let partition = self.leader_partition(&topic_partition)?;
         self.drivers
             .delays
@@ -223,8 +266,11 @@ impl RequestHandler {
 
 /// Whether the producer id of a batch was derived from a client's idempotency key.
 fn has_idempotency_key(batch: &[u8]) -> bool {
-    BatchHeader::parse(batch)
-        .is_ok_and(|header| header.producer_id.is_some_and(ProducerId::is_idempotency_key))
+    BatchHeader::parse(batch).is_ok_and(|header| {
+        header
+            .producer_id
+            .is_some_and(ProducerId::is_idempotency_key)
+    })
 }
 
 /// Whether two records have the same value, message id and owner.
@@ -243,8 +289,10 @@ fn transaction_verification(
     batch: &[u8],
 ) -> Result<TransactionVerification> {
     let header = BatchHeader::parse(batch).map_err(|error| Kind::Invalid.error(error))?;
-    let verification = partition
-        .required_verification(header.producer_id.unwrap_or_default(), header.producer_epoch)?;
+    let verification = partition.required_verification(
+        header.producer_id.unwrap_or_default(),
+        header.producer_epoch,
+    )?;
     Ok(verification
         .map(|verification| verification.with_transaction_version(GATEWAY_TRANSACTION_VERSION)))
 }

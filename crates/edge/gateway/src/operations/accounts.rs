@@ -63,7 +63,10 @@ impl ImportedAccounts {
             .map(|user| format!("the user {user} of an earlier import gets another password"));
         let no_authentication =
             "this broker has no authentication, so users and ACLs count only once that is on";
-        let replaced = self.replaced.iter().map(|acl| format!("the file replaces the ACL '{acl}'"));
+        let replaced = self
+            .replaced
+            .iter()
+            .map(|acl| format!("the file replaces the ACL '{acl}'"));
         let ineffective = self.ineffective.iter().cloned();
         skipped
             .chain(changed)
@@ -91,7 +94,11 @@ impl Agent {
     /// Whether this user is in `super.users`. That also holds while the broker requires no authentication yet.
     #[must_use]
     pub fn is_super_user(&self, name: &str) -> bool {
-        self.gateway.config().security.super_users.contains(&principal_of(name))
+        self.gateway
+            .config()
+            .security
+            .super_users
+            .contains(&principal_of(name))
     }
 
     /// Imports users and ACLs. Changes nothing if one of them is invalid.
@@ -109,7 +116,10 @@ impl Agent {
         } = accounts;
         let policy = self.gateway.guard().policy();
 
-        let mut report = ImportedAccounts { kept: taken_names, ..ImportedAccounts::default() };
+        let mut report = ImportedAccounts {
+            kept: taken_names,
+            ..ImportedAccounts::default()
+        };
         let mut total_count = 0;
         let mut credentials = Vec::new();
         for (user, new_credential) in users {
@@ -153,7 +163,9 @@ impl Agent {
                 .find_mistake(&config.security.super_users)
                 .filter(PolicyMistake::matches_nothing);
             let Some(defect) = defect else { return true };
-            report.ineffective.push(format!("the ACL '{acl}' is left out: {defect}"));
+            report
+                .ineffective
+                .push(format!("the ACL '{acl}' is left out: {defect}"));
             false
         });
         total_count += acls.len();
@@ -164,18 +176,25 @@ impl Agent {
                 && !imported_acls.contains(acl)
                 && !skipped_principals.contains(&acl.principal)
         });
-        report.replaced =
-            BTreeSet::from_iter(&replaced_acls).into_iter().map(ToString::to_string).collect();
+        report.replaced = BTreeSet::from_iter(&replaced_acls)
+            .into_iter()
+            .map(ToString::to_string)
+            .collect();
         acls.retain(|acl| !policy.acls().contains(acl));
 
-        let mut changes =
-            Vec::from_iter(acls.into_iter().map(PolicyChange::AddAcl).chain(credentials));
+        let mut changes = Vec::from_iter(
+            acls.into_iter()
+                .map(PolicyChange::AddAcl)
+                .chain(credentials),
+        );
         report.is_idle = total_count > 0 && self.gateway.guard().is_auth_disabled();
         report.added = changes.len();
         report.unchanged = total_count - changes.len();
         changes.splice(
             ..0,
-            BTreeSet::from_iter(replaced_acls).into_iter().map(PolicyChange::RemoveAcl),
+            BTreeSet::from_iter(replaced_acls)
+                .into_iter()
+                .map(PolicyChange::RemoveAcl),
         );
 
         for change in &changes {

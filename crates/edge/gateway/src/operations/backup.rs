@@ -85,7 +85,10 @@ impl Agent {
                 encoding.await.map_err(unavailable)?.map_err(unavailable)
             }
             BackupRequest::Pause { token, time_max } => {
-                let is_paused = broker.replicas().pause_high_watermarks(token, time_max).await;
+                let is_paused = broker
+                    .replicas()
+                    .pause_high_watermarks(token, time_max)
+                    .await;
                 Kind::Unavailable
                     .ensure(is_paused, "Another backup pauses this node.")
                     .map(|()| buffer)
@@ -99,9 +102,12 @@ impl Agent {
                 let paused = paused.ok_or_else(|| unavailable("The pause has ended early."))?;
                 postcard::to_extend(&paused, buffer).map_err(unavailable)
             }
-            BackupRequest::Complete(time_ms) => {
-                broker.replicas().record_backup(time_ms).await.map(|()| buffer).map_err(unavailable)
-            }
+            BackupRequest::Complete(time_ms) => broker
+                .replicas()
+                .record_backup(time_ms)
+                .await
+                .map(|()| buffer)
+                .map_err(unavailable),
             BackupRequest::Hold(blocks_trims) => {
                 broker.replicas().block_deletions_for(if blocks_trims {
                     TRIM_BLOCK_TIME
@@ -117,7 +123,9 @@ impl Agent {
                 last: previous_batch,
                 is_old: is_from_earlier_backup,
             } => {
-                let partition = broker.topic(TopicRef::Id(topic))?.leader_partition(partition)?;
+                let partition = broker
+                    .topic(TopicRef::Id(topic))?
+                    .leader_partition(partition)?;
                 let stored = broker
                     .replicas()
                     .read_for_backup(

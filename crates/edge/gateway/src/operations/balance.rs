@@ -17,8 +17,12 @@ impl Agent {
         assume_rebalance_requested: bool,
     ) -> Result<BalanceOverview> {
         self.require(Action::Describe, Resource::CLUSTER)?;
-        let mut overview =
-            self.gateway.broker.cluster().balance_overview(assume_rebalance_requested).await;
+        let mut overview = self
+            .gateway
+            .broker
+            .cluster()
+            .balance_overview(assume_rebalance_requested)
+            .await;
         for reassignments in [&mut overview.running, &mut overview.planned] {
             reassignments.retain(|reassignment| {
                 self.is_allowed(Action::Describe, Resource::topic(&reassignment.topic))

@@ -45,13 +45,20 @@ impl Agent {
         isolation: Isolation,
     ) -> Result<Offsets> {
         self.require_visible(Resource::topic(&topic.name))?;
-        self.gateway.kafka_clients.list_offsets(topic, partitions, timestamp, isolation).await
+        self.gateway
+            .kafka_clients
+            .list_offsets(topic, partitions, timestamp, isolation)
+            .await
     }
 
     /// The last leader epoch in which a partition may have been truncated; 0 if there was none.
     #[must_use]
     pub fn last_truncation_epoch(&self, topic: TopicId, partition: i32) -> i32 {
-        self.gateway.broker.drivers().last_truncation_epoch(topic, partition).0
+        self.gateway
+            .broker
+            .drivers()
+            .last_truncation_epoch(topic, partition)
+            .0
     }
 
     /// Checks a consumer's position in `topic` for log truncation, and returns the position at which to resume.
@@ -62,7 +69,10 @@ impl Agent {
     ) -> Result<LogPosition> {
         self.gateway
             .internal_client()
-            .validate_position(LogPosition { topic: topic.id, ..position })
+            .validate_position(LogPosition {
+                topic: topic.id,
+                ..position
+            })
             .await
     }
 
@@ -76,8 +86,19 @@ impl Agent {
     ) -> Result<i64> {
         self.require_topic_visible(&topic.name)?;
         let (epoch, offset) = (records::LeaderEpoch(epoch), records::Offset::MAX);
-        let position = LogPosition { topic: topic.id, partition, epoch, offset };
-        Ok(self.gateway.internal_client().validate_position(position).await?.offset.0)
+        let position = LogPosition {
+            topic: topic.id,
+            partition,
+            epoch,
+            offset,
+        };
+        Ok(self
+            .gateway
+            .internal_client()
+            .validate_position(position)
+            .await?
+            .offset
+            .0)
     }
 
     /// Sends one Fetch request for partitions that `leader` leads. `fetch_offsets` has each partition with its offset. Each partition succeeds or
@@ -101,8 +122,12 @@ impl Agent {
         if max_wait_ms > 0 {
             let wait = Duration::from_millis(max_wait_ms.unsigned_abs().into());
             let is_committed = isolation == Isolation::ReadCommitted;
-            let await_request =
-                AwaitRecords { topic: topic.id, from: fetch_offsets.to_vec(), is_committed, wait };
+            let await_request = AwaitRecords {
+                topic: topic.id,
+                from: fetch_offsets.to_vec(),
+                is_committed,
+                wait,
+            };
             let has_records = self
                 .gateway
                 .router
@@ -112,7 +137,11 @@ impl Agent {
 
             // If the fetch finds nothing although records were reported, the caller must not spin.
             max_wait_ms = if has_records { EMPTY_FETCH_WAIT_MS } else { 0 };
-            permit = self.gateway.kafka_clients.acquire_fetch_permit(leader).await;
+            permit = self
+                .gateway
+                .kafka_clients
+                .acquire_fetch_permit(leader)
+                .await;
         }
 
         let to_fetch_partition = |&(partition, fetch_offset): &(i32, i64)| FetchPartition {
@@ -136,7 +165,11 @@ impl Agent {
             ..Default::default()
         };
 
-        let response = self.gateway.kafka_clients.send_request(leader, &request).await?;
+        let response = self
+            .gateway
+            .kafka_clients
+            .send_request(leader, &request)
+            .await?;
         drop(permit);
         check_error_code(response.error_code, None)?;
         let fetch_offsets = fetch_offsets.iter().copied().collect();
@@ -159,8 +192,9 @@ impl Agent {
         let (topic, _) = source;
         let attempt = || async move {
             let leader = self.gateway.kafka_clients.leader(topic.id, partition)?;
-            let mut results =
-                self.fetch(source, leader, &[(partition, offset)], max_bytes, 0).await?;
+            let mut results = self
+                .fetch(source, leader, &[(partition, offset)], max_bytes, 0)
+                .await?;
             let mut fetched = results.pop().ok_or_else(incomplete_response)??;
             if fetched.bytes.is_empty() && fetched.next_offset == offset {
                 // The caller knows that the offset is below the end. So a leader that reports an earlier end is new, and its high watermark is behind.
@@ -184,15 +218,18 @@ fn to_fetched_batches(
     isolation: Isolation,
 ) -> Result<FetchedBatches> {
     let partition = data.partition_index;
-    let mut next_offset = *fetch_offsets.get(&partition).ok_or_else(incomplete_response)?;
+    let mut next_offset = *fetch_offsets
+        .get(&partition)
+        .ok_or_else(incomplete_response)?;
     match ErrorCode::from_wire(data.error_code) {
         // Retention has deleted the records.
         ErrorCode::OffsetOutOfRange if next_offset < data.log_start_offset => {
             next_offset = data.log_start_offset;
         }
         ErrorCode::OffsetOutOfRange => {
-            return Err(Kind::OutOfRange
-                .error(format!("Partition {partition} ends before offset {next_offset}.")));
+            return Err(Kind::OutOfRange.error(format!(
+                "Partition {partition} ends before offset {next_offset}."
+            )));
         }
         _ => check_error_code(data.error_code, None)?,
     }
@@ -201,7 +238,11 @@ fn to_fetched_batches(
         Isolation::ReadCommitted => data.last_stable_offset,
         Isolation::ReadUncommitted => data.high_watermark,
     };
-    let bytes = data.records.as_ref().and_then(wire::Records::to_bytes).unwrap_or_default();
+    let bytes = data
+        .records
+        .as_ref()
+        .and_then(wire::Records::to_bytes)
+        .unwrap_or_default();
     Ok(FetchedBatches {
         partition,
         next_offset,

@@ -35,7 +35,11 @@ impl Agent {
         if let Some(reason) = self.gateway.guard().reason_not_to_revoke(&key_id) {
             return Err(Kind::Invalid.error(reason));
         }
-        let outcome = self.gateway.accounts().revoke_key(self.caller(), key_id, subject).await?;
+        let outcome = self
+            .gateway
+            .accounts()
+            .revoke_key(self.caller(), key_id, subject)
+            .await?;
         outcome.map_err(|error| Kind::Invalid.error(error))
     }
 
@@ -43,12 +47,18 @@ impl Agent {
     pub async fn revoke_tokens(&self, user: Option<String>) -> Result<usize> {
         self.require_cluster_permission(Action::Alter)?;
         let principals = user.map(|user| vec![principal_of(&user)]);
-        Ok(self.gateway.accounts().revoke_tokens(self.caller(), principals).await?)
+        Ok(self
+            .gateway
+            .accounts()
+            .revoke_tokens(self.caller(), principals)
+            .await?)
     }
 
     /// The ids of the revoked keys, each with the subject of its certificate.
     pub fn revoked_keys(&self) -> Result<BTreeMap<String, String>> {
         self.require_cluster_permission(Action::Describe)?;
-        Ok(BTreeMap::clone(self.gateway.guard().policy().revoked_keys()))
+        Ok(BTreeMap::clone(
+            self.gateway.guard().policy().revoked_keys(),
+        ))
     }
 }

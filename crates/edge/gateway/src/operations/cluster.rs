@@ -14,11 +14,20 @@ impl Agent {
         for change in &changes {
             let is_quota = matches!(change, PolicyChange::SetQuota { .. });
             self.require(
-                if is_quota { Action::AlterConfigs } else { Action::Alter },
+                if is_quota {
+                    Action::AlterConfigs
+                } else {
+                    Action::Alter
+                },
                 Resource::CLUSTER,
             )?;
         }
-        let outcomes = self.gateway.broker.accounts().change_policy(self.caller(), changes).await?;
+        let outcomes = self
+            .gateway
+            .broker
+            .accounts()
+            .change_policy(self.caller(), changes)
+            .await?;
         match outcomes.into_iter().find_map(|outcome| outcome.err()) {
             None => Ok(()),
             Some(error @ PolicyError::NotFound) => Err(Kind::NotFound.error(error)),
@@ -29,10 +38,16 @@ impl Agent {
     /// Runs a preferred leader election for all partitions. Returns how many leaders have changed.
     #[env::boxed]
     pub async fn elect_preferred_leaders(&self) -> Result<usize> {
-        let election = ElectLeaders { partitions: None, election: ElectionType::Preferred };
+        let election = ElectLeaders {
+            partitions: None,
+            election: ElectionType::Preferred,
+        };
         let outcomes = self.execute(election, ExecutionMode::Apply).await;
         self.gateway.stats_collector().invalidate();
-        Ok(outcomes?.iter().filter(|(_, _, result)| result.is_ok()).count())
+        Ok(outcomes?
+            .iter()
+            .filter(|(_, _, result)| result.is_ok())
+            .count())
     }
 
     /// The metrics that the caller may see, ready to be rendered.
@@ -41,6 +56,12 @@ impl Agent {
         self.require(Action::Describe, Resource::CLUSTER)?;
         let broker = self.gateway.broker.clone();
         let cluster_stats = self.gateway.stats_collector().cluster_stats().await;
-        Ok(Scrape::new(broker, cluster_stats, self.caller().clone(), view, self.gateway.metrics()))
+        Ok(Scrape::new(
+            broker,
+            cluster_stats,
+            self.caller().clone(),
+            view,
+            self.gateway.metrics(),
+        ))
     }
 }

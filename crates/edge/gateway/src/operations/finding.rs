@@ -68,8 +68,9 @@ impl Agent {
                 let offset = query.term.encoded_offset(&topic.name, partition)?;
                 Some(backward_range(partition, offset..offset + 1))
             });
-            let result =
-                self.search_newest(topic, query, encoded_positions.collect(), deadline).await?;
+            let result = self
+                .search_newest(topic, query, encoded_positions.collect(), deadline)
+                .await?;
             if !result.messages.is_empty() {
                 return Ok(result);
             }
@@ -81,16 +82,24 @@ impl Agent {
             && self.has_key_index(topic)
         {
             // The index finds keys and message ids. Only other ids need the scan.
-            for term in [SearchTerm::Key(text.clone().into()), SearchTerm::Id(text.clone())] {
-                let query = SearchQuery { term, ..query.clone() };
-                let result =
-                    self.search_newest(topic, &query, full_ranges.clone(), deadline).await?;
+            for term in [
+                SearchTerm::Key(text.clone().into()),
+                SearchTerm::Id(text.clone()),
+            ] {
+                let query = SearchQuery {
+                    term,
+                    ..query.clone()
+                };
+                let result = self
+                    .search_newest(topic, &query, full_ranges.clone(), deadline)
+                    .await?;
                 if !result.messages.is_empty() {
                     return Ok(result);
                 }
             }
         }
-        self.search_newest(topic, query, full_ranges, deadline).await
+        self.search_newest(topic, query, full_ranges, deadline)
+            .await
     }
 
     /// Searches `ranges` for the newest matches until `deadline`. Fails only if a partition fails and nothing is found.
@@ -114,15 +123,24 @@ impl Agent {
             while running_steps.len() < CONCURRENT_STEPS_MAX
                 && let Some((next_range, missing_count)) = pending_ranges.pop_front()
             {
-                let query = SearchQuery { count: missing_count, ..query.clone() };
+                let query = SearchQuery {
+                    count: missing_count,
+                    ..query.clone()
+                };
                 running_steps.push(async move {
-                    (self.run_search_step(topic, query, next_range, deadline).await, missing_count)
+                    (
+                        self.run_search_step(topic, query, next_range, deadline)
+                            .await,
+                        missing_count,
+                    )
                 });
             }
 
             let remaining_time = deadline.saturating_sub(self.gateway.router.now());
             let next = timeout(remaining_time, running_steps.next()).await;
-            let Some((outcome, missing_count)) = next.flatten() else { break };
+            let Some((outcome, missing_count)) = next.flatten() else {
+                break;
+            };
             match outcome {
                 Ok(page) => {
                     let missing_count = missing_count.saturating_sub(page.messages.len());
@@ -148,7 +166,10 @@ impl Agent {
         is_complete &= query.count == max_count || messages.len() < max_count;
         match last_error {
             Some(error) if messages.is_empty() => Err(error),
-            _ => Ok(SearchResult { messages, is_complete }),
+            _ => Ok(SearchResult {
+                messages,
+                is_complete,
+            }),
         }
     }
 
@@ -208,12 +229,21 @@ impl Agent {
         // Wait for the quota that earlier steps have used before this step, so that no match is delayed by it.
         self.charge_quota_and_wait(QuotaKind::Fetch, 0).await;
 
-        let request =
-            SearchStep { topic: (topic.name.clone(), topic.id), range: range.clone(), query };
+        let request = SearchStep {
+            topic: (topic.name.clone(), topic.id),
+            range: range.clone(),
+            query,
+        };
         let deadlines = router.deadlines_after(deadline.saturating_sub(router.now()));
-        let response = router.call_leader(&topic_partition, &request, deadlines).await?;
+        let response = router
+            .call_leader(&topic_partition, &request, deadlines)
+            .await?;
         // `is_early` says that the leader has stopped at its byte limit. Those bytes are charged even if few matched.
-        let scanned_bytes = if response.is_early { SEARCH_STEP_BYTES_MAX } else { 0 };
+        let scanned_bytes = if response.is_early {
+            SEARCH_STEP_BYTES_MAX
+        } else {
+            0
+        };
         self.charge_quota(
             QuotaKind::Fetch,
             total_record_bytes(&response.messages).max(scanned_bytes),
@@ -224,8 +254,15 @@ impl Agent {
             range.offsets.start = response.offset;
         }
 
-        let rest = if range.offsets.is_empty() { Vec::new() } else { vec![range] };
-        Ok(SearchPage { messages: response.messages, rest })
+        let rest = if range.offsets.is_empty() {
+            Vec::new()
+        } else {
+            vec![range]
+        };
+        Ok(SearchPage {
+            messages: response.messages,
+            rest,
+        })
     }
 
     /// Serves the command line's search by key or id with one page. `sought` is the query, and `stretches` are the offset ranges to search. `None` if the topic has no key index.
@@ -236,7 +273,9 @@ impl Agent {
         self.require(Action::Read, Resource::topic(&request.topic))?;
         let topic = self.gateway.topic(&request.topic)?;
         if self.has_key_index(&topic) {
-            self.search_page(&topic, &request.sought, request.stretches).await.map(Some)
+            self.search_page(&topic, &request.sought, request.stretches)
+                .await
+                .map(Some)
         } else {
             Ok(None)
         }

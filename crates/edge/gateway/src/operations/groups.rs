@@ -22,7 +22,9 @@ pub type CommittedOffsets = BTreeMap<TopicPartition, (Option<i64>, Option<i64>)>
 
 impl Agent {
     async fn admin_client(&self) -> Result<Admin> {
-        Ok(Admin::new(&self.gateway.kafka_clients.connect_to_cluster().await?))
+        Ok(Admin::new(
+            &self.gateway.kafka_clients.connect_to_cluster().await?,
+        ))
     }
 
     /// Adds a topic to a share group at its coordinator, so that tools show the group's lag in it.
@@ -30,7 +32,10 @@ impl Agent {
     pub async fn register_share_topic(&self, group: Arc<str>, topic: Arc<str>) -> Result<()> {
         self.require_group_read(&group, &topic)?;
         let router = &self.gateway.router;
-        let request = Request::RegisterShareTopic { group: group.clone(), topic };
+        let request = Request::RegisterShareTopic {
+            group: group.clone(),
+            topic,
+        };
         router
             .call_coordinator(&group, &request, router.deadlines_after(CALL_TIME_MAX))
             .await
@@ -49,8 +54,15 @@ impl Agent {
         let (topic, _) = &topic_partition;
         self.require_group_read(&group, topic)?;
         let router = &self.gateway.router;
-        let request = Request::CommitOffset { group: group.clone(), topic_partition, offset };
-        router.call_coordinator(&group, &request, router.deadlines_after(timeout)).await.map(drop)
+        let request = Request::CommitOffset {
+            group: group.clone(),
+            topic_partition,
+            offset,
+        };
+        router
+            .call_coordinator(&group, &request, router.deadlines_after(timeout))
+            .await
+            .map(drop)
     }
 
     /// Fetches a group's committed offset in one partition from its coordinator.
@@ -65,15 +77,25 @@ impl Agent {
         let (topic, _) = &topic_partition;
         self.require_visible(Resource::topic(topic))?;
         let router = &self.gateway.router;
-        let request = Request::FetchOffset { group: group.clone(), topic_partition };
-        Ok(router.call_coordinator(&group, &request, router.deadlines_after(timeout)).await?.offset)
+        let request = Request::FetchOffset {
+            group: group.clone(),
+            topic_partition,
+        };
+        Ok(router
+            .call_coordinator(&group, &request, router.deadlines_after(timeout))
+            .await?
+            .offset)
     }
 
     /// The node that coordinates a group.
     #[must_use]
     pub fn coordinator_of(&self, group: &str) -> Option<NodeId> {
         let offsets_partition = self.gateway.broker.groups().partition_of(group)?;
-        self.gateway.image().topic(OFFSETS_TOPIC)?.partition(offsets_partition)?.leader
+        self.gateway
+            .image()
+            .topic(OFFSETS_TOPIC)?
+            .partition(offsets_partition)?
+            .leader
     }
 
     /// A group and its offsets, without the topics that the caller may not see. Also returns whether no topic was left out.
@@ -84,7 +106,9 @@ impl Agent {
     ) -> Result<(GroupDescription, CommittedOffsets, bool)> {
         self.require_visible(Resource::group(name))?;
         // Looking for a coordinator would create the offsets topic.
-        self.gateway.topic(OFFSETS_TOPIC).map_err(|_| not_found("group", name))?;
+        self.gateway
+            .topic(OFFSETS_TOPIC)
+            .map_err(|_| not_found("group", name))?;
         let admin = self.admin_client().await?;
         let mut group = match admin.describe_group(name).await {
             Err(error) if error.code() == Some(ErrorCode::GroupIdNotFound) => {
@@ -107,7 +131,10 @@ impl Agent {
             let offsets = admin.group_offsets(name, None).await?.into_iter();
             offsets
                 .map(|group_offset| {
-                    (group_offset.topic_partition, (Some(group_offset.offset.0), None))
+                    (
+                        group_offset.topic_partition,
+                        (Some(group_offset.offset.0), None),
+                    )
                 })
                 .collect()
         };
@@ -120,7 +147,10 @@ impl Agent {
             is_allowed
         };
         committed.retain(|topic_partition, _| check_visible(topic_partition));
-        group.members.iter_mut().for_each(|member| member.partitions.retain(&mut check_visible));
+        group
+            .members
+            .iter_mut()
+            .for_each(|member| member.partitions.retain(&mut check_visible));
         Ok((group, committed, is_complete))
     }
 

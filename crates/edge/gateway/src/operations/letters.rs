@@ -50,8 +50,13 @@ impl Agent {
     ) -> Result<DeadLetterCursor<'a>> {
         let filter = self.require_dead_letter_read(&topic.name)?;
         let cluster = self.gateway.kafka_clients.connect_to_cluster().await?;
-        let mut reader =
-            Box::pin(DeadLetterReader::open(&cluster, &topic.name, None, select_range)).await?;
+        let mut reader = Box::pin(DeadLetterReader::open(
+            &cluster,
+            &topic.name,
+            None,
+            select_range,
+        ))
+        .await?;
         // A queue's consumer may have handled some of these dead letters already.
         reader.mark_consumed(self.consumed_dead_letters(&topic.name).await?);
         let originals = OriginalFinder::new(&cluster);
@@ -69,7 +74,10 @@ impl Agent {
     /// Fails unless the caller may read at least some dead letters of a topic. Returns the filter
     /// for them, unless it may read all.
     pub fn require_dead_letter_read(&self, topic: &str) -> Result<Option<DeadLetterFilter>> {
-        let filter = self.gateway.guard().dead_letter_filter(self.caller(), topic);
+        let filter = self
+            .gateway
+            .guard()
+            .dead_letter_filter(self.caller(), topic);
         // A filter exists only for a caller with partial access. Any other needs the permission to read the topic.
         if filter.is_none() {
             self.require(Action::Read, Resource::topic(topic))?;
@@ -114,35 +122,46 @@ impl Gateway {
     /// The offsets are `None` if the look-up fails or times out.
     pub(crate) fn register_dead_letter_queue_lookup(self: &Arc<Gateway>) {
         let gateway = Arc::downgrade(self);
-        _ = self.stats_collector().dead_letter_queue_lookup.set(Box::new(move |stats| {
-            let agent = gateway.upgrade().map(|gateway| {
-                Agent::new(gateway.clone(), gateway.guard().local_node_caller(), Arc::default())
-            });
-            Box::pin(async move {
-                let Some(agent) = &agent else { return Vec::new() };
-                let deadline = agent.gateway.router.now() + COUNT_TIMEOUT;
-                let queues = agent.gateway.find_extension::<DeadLetterQueueHooks>();
-                let topic_names =
-                    queues.map(|queues| (queues.final_topics)(agent.clone())).unwrap_or_default();
-                let lookups = topic_names.iter().filter_map(|name| stats.image.topic(name)).map(
-                    |topic| async move {
-                        let remaining = deadline.saturating_sub(agent.gateway.router.now());
-                        let consumed = match stats.topic(topic.id).records {
-                            0 => Some(ConsumedDeadLetters::default()),
-                            _ => timeout(remaining, agent.consumed_dead_letters(&topic.name))
-                                .await
-                                .and_then(Result::ok),
-                        };
-                        (topic.id, consumed)
-                    },
-                );
+        _ = self
+            .stats_collector()
+            .dead_letter_queue_lookup
+            .set(Box::new(move |stats| {
+                let agent = gateway.upgrade().map(|gateway| {
+                    Agent::new(
+                        gateway.clone(),
+                        gateway.guard().local_node_caller(),
+                        Arc::default(),
+                    )
+                });
+                Box::pin(async move {
+                    let Some(agent) = &agent else {
+                        return Vec::new();
+                    };
+                    let deadline = agent.gateway.router.now() + COUNT_TIMEOUT;
+                    let queues = agent.gateway.find_extension::<DeadLetterQueueHooks>();
+                    let topic_names = queues
+                        .map(|queues| (queues.final_topics)(agent.clone()))
+                        .unwrap_or_default();
+                    let lookups = topic_names
+                        .iter()
+                        .filter_map(|name| stats.image.topic(name))
+                        .map(|topic| async move {
+                            let remaining = deadline.saturating_sub(agent.gateway.router.now());
+                            let consumed = match stats.topic(topic.id).records {
+                                0 => Some(ConsumedDeadLetters::default()),
+                                _ => timeout(remaining, agent.consumed_dead_letters(&topic.name))
+                                    .await
+                                    .and_then(Result::ok),
+                            };
+                            (topic.id, consumed)
+                        });
 
-                stream::iter(Vec::from_iter(lookups))
-                    .buffer_unordered(CONCURRENT_COUNTS_MAX)
-                    .collect()
-                    .await
-            })
-        }));
+                    stream::iter(Vec::from_iter(lookups))
+                        .buffer_unordered(CONCURRENT_COUNTS_MAX)
+                        .collect()
+                        .await
+                })
+            }));
     }
 }
 
@@ -168,7 +187,11 @@ impl<'a> DeadLetterCursor<'a> {
                 .as_ref()
                 .is_none_or(|filter| broker::sources::are_sources_allowed(filter, headers))
         };
-        Ok(self.reader.read_next().await?.map(|dead_letter| dead_letter.filter(is_visible)))
+        Ok(self
+            .reader
+            .read_next()
+            .await?
+            .map(|dead_letter| dead_letter.filter(is_visible)))
     }
 
     /// The offset ranges that have not been read yet, and their approximate record count.
@@ -185,8 +208,14 @@ impl<'a> DeadLetterCursor<'a> {
     ) -> Result<Option<ConsumedRecord>> {
         // A copy inside the dead letter needs no permission on the source topic.
         let may_read = dead_letter.has_copy()
-            || self.agent.is_allowed(Action::Read, Resource::topic(&dead_letter.source.topic));
-        if may_read { Ok(self.originals.find(dead_letter).await?) } else { Ok(None) }
+            || self
+                .agent
+                .is_allowed(Action::Read, Resource::topic(&dead_letter.source.topic));
+        if may_read {
+            Ok(self.originals.find(dead_letter).await?)
+        } else {
+            Ok(None)
+        }
     }
 
     /// Starts a redrive or discard, which [`DeadLetterCursor::settle`] then applies to each dead letter. A dry run only counts.
@@ -199,7 +228,8 @@ impl<'a> DeadLetterCursor<'a> {
         mode: ExecutionMode,
     ) -> Result<()> {
         let dry_run = mode == ExecutionMode::DryRun;
-        self.agent.require(Action::Write, Resource::topic(LEDGER_TOPIC))?;
+        self.agent
+            .require(Action::Write, Resource::topic(LEDGER_TOPIC))?;
         let stamp_policy = self.agent.stamp_policy();
         let send_deadline = Some(env::clock::Deadline::after(SEND_TIMEOUT));
         let mut settlement =
@@ -217,7 +247,8 @@ impl<'a> DeadLetterCursor<'a> {
         let (settlement, action, _) = self.settlement.as_mut().ok_or_else(no_settlement_error)?;
         if let dead_letters::SettleAction::Redrive { target_topic } = *action {
             if !dead_letter.has_copy() {
-                self.agent.require(Action::Read, Resource::topic(&dead_letter.source.topic))?;
+                self.agent
+                    .require(Action::Read, Resource::topic(&dead_letter.source.topic))?;
             }
             self.agent.require_topic_change(
                 Action::Write,
@@ -231,7 +262,10 @@ impl<'a> DeadLetterCursor<'a> {
                 agent.remove_forged_headers(&mut record.headers);
             }
             agent.add_author_header(record);
-            let bytes = [&record.key, &record.value].into_iter().flatten().map(bytes::Bytes::len);
+            let bytes = [&record.key, &record.value]
+                .into_iter()
+                .flatten()
+                .map(bytes::Bytes::len);
             agent.charge_quota(QuotaKind::Produce, bytes.sum());
         };
         Ok(settlement.settle(dead_letter, &prepare).await?)
@@ -263,15 +297,26 @@ impl<'a> DeadLetterCursor<'a> {
         let Some((mut settlement, action, dry_run)) = self.settlement.take() else {
             return (SettlementCounts::default(), Some(no_settlement_error()));
         };
-        let saved = settlement.commit(&mut self.reader).await.map_err(Into::into);
+        let saved = settlement
+            .commit(&mut self.reader)
+            .await
+            .map_err(Into::into);
         let (counts, outcome) = (settlement.counts, failure.map_or(saved, Err));
         if dry_run {
             return (counts, outcome.err());
         }
 
         self.agent.gateway.stats_collector().invalidate();
-        let subject = format!("{}: {} {}", self.topic.name, counts.settled, action.outcome());
-        (counts, self.agent.audit("SettleLetters", &subject, outcome).err())
+        let subject = format!(
+            "{}: {} {}",
+            self.topic.name,
+            counts.settled,
+            action.outcome()
+        );
+        (
+            counts,
+            self.agent.audit("SettleLetters", &subject, outcome).err(),
+        )
     }
 }
 

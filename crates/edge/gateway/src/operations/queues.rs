@@ -61,7 +61,11 @@ impl Agent {
     ) -> Result<Response> {
         self.gateway
             .router
-            .call_leader(topic_partition, &request, self.gateway.router.deadlines_after(timeout))
+            .call_leader(
+                topic_partition,
+                &request,
+                self.gateway.router.deadlines_after(timeout),
+            )
             .await
     }
 
@@ -69,7 +73,11 @@ impl Agent {
     fn charge_fetch_quota(&self, response: Response) -> Response {
         self.charge_quota(
             QuotaKind::Fetch,
-            response.messages.iter().map(|message| message.record.len()).sum(),
+            response
+                .messages
+                .iter()
+                .map(|message| message.record.len())
+                .sum(),
         );
         response
     }
@@ -86,7 +94,13 @@ impl Agent {
         reservation: &mut DeliveryReservation,
     ) -> Result<Response> {
         self.require_group_read(&source.group, &source.topic)?;
-        let LeaseOptions { token, duration, is_sequential, max_count: count, filter } = options;
+        let LeaseOptions {
+            token,
+            duration,
+            is_sequential,
+            max_count: count,
+            filter,
+        } = options;
         let router = &self.gateway.router;
         let group = source.group.clone();
         let topic = source.topic.clone();
@@ -104,7 +118,11 @@ impl Agent {
 
         // Each RocketMQ lite topic has its own queue. Their messages count against the memory budget only once they are in a response.
         if is_lite {
-            self.gateway.budget().deliveries().wait_for_free_memory().await;
+            self.gateway
+                .budget()
+                .deliveries()
+                .wait_for_free_memory()
+                .await;
         }
 
         let mut response = router.call_node(node, &request, CALL_TIME_MAX).await?;
@@ -135,11 +153,20 @@ impl Agent {
             let group = group.clone();
             let offset = message.offset;
             let disposition = Disposition::Suspend(Duration::ZERO);
-            let request = Request::Settle { topic_partition, group, offset, token, disposition };
+            let request = Request::Settle {
+                topic_partition,
+                group,
+                offset,
+                token,
+                disposition,
+            };
             async move { router.call_node(node, &request, CALL_TIME_MAX).await }
         });
         Box::pin(futures_util::future::join_all(Vec::from_iter(releases))).await;
-        Ok(Response { is_early: true, ..Response::default() })
+        Ok(Response {
+            is_early: true,
+            ..Response::default()
+        })
     }
 
     /// Reads the messages that the caller still holds under `lease_token` again, from the partitions that `node` leads. They count against the memory for deliveries and the fetch quota.
@@ -151,7 +178,10 @@ impl Agent {
         lease_token: i64,
     ) -> Result<Response> {
         self.require_group_read(&source.group, &source.topic)?;
-        let request = Request::RereadLeased { source: source.clone(), token: lease_token };
+        let request = Request::RereadLeased {
+            source: source.clone(),
+            token: lease_token,
+        };
         let read = || self.gateway.router.call_node(node, &request, CALL_TIME_MAX);
         Ok(self.charge_fetch_quota(
             stored::read_within_budget(
@@ -244,7 +274,9 @@ impl Agent {
                 let group = queue.clone();
                 let topic_partition = topic_partition.clone();
                 async move {
-                    let Some(router) = router.upgrade() else { return };
+                    let Some(router) = router.upgrade() else {
+                        return;
+                    };
                     // A suspension of zero releases the message without counting its delivery.
                     let disposition = Disposition::Suspend(Duration::ZERO);
                     let request = Request::Settle {
@@ -314,8 +346,14 @@ impl Agent {
     ) -> Result<i64> {
         let (topic, _) = &topic_partition;
         self.require_visible(Resource::topic(topic))?;
-        let request = Request::ResolveOffset { topic_partition: topic_partition.clone(), position };
-        Ok(self.call_leader(&topic_partition, request, timeout).await?.offset)
+        let request = Request::ResolveOffset {
+            topic_partition: topic_partition.clone(),
+            position,
+        };
+        Ok(self
+            .call_leader(&topic_partition, request, timeout)
+            .await?
+            .offset)
     }
 
     /// Moves a group's position for one key (a RocketMQ lite topic) to `start`, in the partition that the key hashes to.
@@ -329,11 +367,18 @@ impl Agent {
         timeout: Duration,
     ) -> Result<()> {
         self.require_group_read(&group, &topic.name)?;
-        let topic_partition =
-            (topic.name.clone(), client::partition_for_key(key.as_bytes(), topic.partitions.len()));
+        let topic_partition = (
+            topic.name.clone(),
+            client::partition_for_key(key.as_bytes(), topic.partitions.len()),
+        );
         self.call_leader(
             &topic_partition,
-            Request::Seek { topic_partition: topic_partition.clone(), group, key, start },
+            Request::Seek {
+                topic_partition: topic_partition.clone(),
+                group,
+                key,
+                start,
+            },
             timeout,
         )
         .await
@@ -344,14 +389,24 @@ impl Agent {
     #[env::boxed]
     pub async fn mark_keyed(&self, group: &Arc<str>, topic: &TopicImage) -> Result<()> {
         self.require_group_read(group, &topic.name)?;
-        Ok(self.gateway.broker.queues().mark_keyed(group, topic.id).await?)
+        Ok(self
+            .gateway
+            .broker
+            .queues()
+            .mark_keyed(group, topic.id)
+            .await?)
     }
 
     /// Whether a group reads a topic by key.
     #[env::boxed]
     pub async fn is_keyed(&self, group: &Arc<str>, topic: &TopicImage) -> Result<bool> {
         self.require_group_read(group, &topic.name)?;
-        Ok(self.gateway.broker.queues().is_keyed(group, topic.id).await?)
+        Ok(self
+            .gateway
+            .broker
+            .queues()
+            .is_keyed(group, topic.id)
+            .await?)
     }
 
     /// Gets the stats of a group's queues, given their start offsets and lags. Omits the topics that the caller may not describe.
@@ -363,7 +418,12 @@ impl Agent {
     ) -> Result<BTreeMap<TopicAndPartition, QueueStats>> {
         self.require_visible(Resource::group(group))?;
         queues.retain(|((topic, _), _)| self.is_allowed(Action::Describe, Resource::topic(topic)));
-        Ok(self.gateway.broker.queues().count_queues(group, queues).await)
+        Ok(self
+            .gateway
+            .broker
+            .queues()
+            .count_queues(group, queues)
+            .await)
     }
 
     /// Decides about one of the caller's messages that consumers cannot see yet. It commits or rolls back a RocketMQ half (transactional) message, or cancels a delayed message, which RocketMQ calls a recall.
@@ -397,9 +457,14 @@ impl Agent {
 
         // With authentication, the leader checks that the message is the caller's own.
         let request = match self.authenticated_caller() {
-            Some(caller) => Request::AsOwner { owner: owner_hash(caller), task: Box::new(request) },
+            Some(caller) => Request::AsOwner {
+                owner: owner_hash(caller),
+                task: Box::new(request),
+            },
             _ => request,
         };
-        self.call_leader(&topic_partition, request, timeout).await.map(drop)
+        self.call_leader(&topic_partition, request, timeout)
+            .await
+            .map(drop)
     }
 }

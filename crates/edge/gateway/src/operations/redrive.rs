@@ -62,9 +62,9 @@ impl DeadLetterAction {
     #[must_use]
     pub fn borrowed(&self) -> dead_letters::SettleAction<'_> {
         match self {
-            DeadLetterAction::Redrive(to) => {
-                dead_letters::SettleAction::Redrive { target_topic: to.as_deref() }
-            }
+            DeadLetterAction::Redrive(to) => dead_letters::SettleAction::Redrive {
+                target_topic: to.as_deref(),
+            },
             DeadLetterAction::Discard => dead_letters::SettleAction::Discard,
         }
     }
@@ -101,7 +101,10 @@ impl Agent {
         let acquire_deadline = Deadline::after(LEASE_ACQUIRE_TIMEOUT);
         let work_timeout = loop {
             let requested_at = node.env.clock.monotonic();
-            if node.update_lease(&lease_name, holder, Some(LEASE_TIME)).await? {
+            if node
+                .update_lease(&lease_name, holder, Some(LEASE_TIME))
+                .await?
+            {
                 let elapsed = node.env.clock.monotonic().saturating_sub(requested_at);
                 // The work must end a margin before the lease, so that its last writes arrive before the next holder reads.
                 break LEASE_TIME.saturating_sub(LEASE_MARGIN + elapsed);
@@ -168,7 +171,9 @@ impl Agent {
             Some((partition, retained.start.max(first)..retained.end.min(end)))
         };
         let mut cursor = self.open_dead_letters(topic, select_range).await?;
-        cursor.begin_settlement(action.borrowed(), broker::admin::ExecutionMode::Apply).await?;
+        cursor
+            .begin_settlement(action.borrowed(), broker::admin::ExecutionMode::Apply)
+            .await?;
         cursor.mark_sent(sent);
 
         let mut rate_limiter = RateLimiter::new(self.gateway.env(), rate);
@@ -179,7 +184,9 @@ impl Agent {
                     pending_ids.clear();
                     break;
                 };
-                let Some(dead_letter) = dead_letter else { continue };
+                let Some(dead_letter) = dead_letter else {
+                    continue;
+                };
                 let is_requested = pending_ids.remove(&dead_letter.id());
                 if !is_requested {
                     continue;
@@ -198,6 +205,11 @@ impl Agent {
         let (counts, failure) = cursor.save_settlement(result.err()).await;
         // The next batch begins at once, so the rate limit's delay for the last dead letter has to pass here.
         rate_limiter.wait().await;
-        Ok(SettledDeadLetters { counts, sent, rest: pending_ids, failure })
+        Ok(SettledDeadLetters {
+            counts,
+            sent,
+            rest: pending_ids,
+            failure,
+        })
     }
 }

@@ -106,7 +106,12 @@ impl Agent {
             SettingsTarget::Node(node) => ConfigResource::Broker(node),
         };
         let edits = changes.iter().map(|(name, value)| {
-            (name.clone(), value.clone().map_or(RequestedEdit::Delete, RequestedEdit::Set))
+            (
+                name.clone(),
+                value
+                    .clone()
+                    .map_or(RequestedEdit::Delete, RequestedEdit::Set),
+            )
         });
         let change = RequestedChange::Incremental(edits.collect());
         self.execute(
@@ -117,7 +122,10 @@ impl Agent {
 
         // The caller reads a node's settings from that node next.
         if matches!(target, SettingsTarget::Node(_)) && !dry_run {
-            self.gateway.internal_client().wait_for_metadata_propagation().await;
+            self.gateway
+                .internal_client()
+                .wait_for_metadata_propagation()
+                .await;
         }
         Ok(())
     }
@@ -146,9 +154,15 @@ impl Agent {
         let Ok(value) = broker::config::validate_broker_override(&key, &value) else {
             return Ok(None);
         };
-        self.gateway.internal_client().node().wait_until_applied().await;
+        self.gateway
+            .internal_client()
+            .node()
+            .wait_until_applied()
+            .await;
         let image = self.gateway.image();
         let cluster_value = image.shared_setting_with_override(node, &key, &value);
-        Ok(cluster_value.filter(|cluster_value| *cluster_value != value).map(str::to_owned))
+        Ok(cluster_value
+            .filter(|cluster_value| *cluster_value != value)
+            .map(str::to_owned))
     }
 }

@@ -19,10 +19,18 @@ impl Agent {
     ///
     /// `owner` is the caller's `rocketmq.owner`, if the protocol has added that header.
     pub fn without_forged_headers(&self, bytes: Bytes, owner: Option<&str>) -> Result<Bytes> {
-        let Some(identity) = self.as_sender().claimant else { return Ok(bytes) };
+        let Some(identity) = self.as_sender().claimant else {
+            return Ok(bytes);
+        };
         let batch = parse_uncompressed(&bytes)?;
         let records = batch.records(batch.record_section());
-        match remove_forged_stamps(records, ProducerIdentity { owner_hash: owner, ..identity }) {
+        match remove_forged_stamps(
+            records,
+            ProducerIdentity {
+                owner_hash: owner,
+                ..identity
+            },
+        ) {
             Some(record_section) => rebuild_batch(&batch, &record_section),
             None => Ok(bytes),
         }
@@ -32,7 +40,9 @@ impl Agent {
     ///
     /// The batch must go to a topic with `delivery.delay`, whose leader hides that header.
     pub fn with_author_headers(&self, bytes: Bytes) -> Result<Bytes> {
-        let Some(author) = self.as_sender().author else { return Ok(bytes) };
+        let Some(author) = self.as_sender().author else {
+            return Ok(bytes);
+        };
         let batch = parse_uncompressed(&bytes)?;
         let records = batch.records(batch.record_section()).flatten();
         if !records.clone().any(|record| has_delay_header(&record)) {
@@ -44,14 +54,20 @@ impl Agent {
         for record in records {
             let author_header = has_delay_header(&record)
                 .then_some((AUTHOR_HEADER.as_bytes(), Some(author.as_bytes())));
-            write_record(&mut record_section, &record, record.headers.chain(author_header));
+            write_record(
+                &mut record_section,
+                &record,
+                record.headers.chain(author_header),
+            );
         }
         rebuild_batch(&batch, &record_section)
     }
 
     /// Removes or corrects those headers of a record that name a sender other than the caller. It does nothing without authentication, or for a caller that is trusted to set such headers.
     pub(super) fn remove_forged_headers(&self, headers: &mut Vec<RecordHeader>) {
-        let Some(identity) = self.as_sender().claimant else { return };
+        let Some(identity) = self.as_sender().claimant else {
+            return;
+        };
         headers.retain_mut(|header| {
             match identity.check_header((header.name.as_bytes(), header.value.as_deref())) {
                 HeaderAction::Keep => {}
@@ -64,18 +80,26 @@ impl Agent {
 
     /// Adds a header that names the caller as the author, if the record is delayed and its topic has `delivery.delay`.
     pub(super) fn add_author_header(&self, record: &mut NewRecord) {
-        let Some(author) = self.as_sender().author else { return };
+        let Some(author) = self.as_sender().author else {
+            return;
+        };
         let topic_has_delivery_delay = || {
             let topic = self.gateway.topic(&record.topic).ok();
             topic
                 .and_then(|topic| self.gateway.topic_config(topic.id))
                 .is_some_and(|config| config.delivery_delay)
         };
-        if record.headers.iter().any(|header| is_delay_header(header.name.as_bytes()))
+        if record
+            .headers
+            .iter()
+            .any(|header| is_delay_header(header.name.as_bytes()))
             && topic_has_delivery_delay()
         {
             let value = Some(author.encode().into());
-            record.headers.push(RecordHeader { name: AUTHOR_HEADER.to_owned(), value });
+            record.headers.push(RecordHeader {
+                name: AUTHOR_HEADER.to_owned(),
+                value,
+            });
         }
     }
 

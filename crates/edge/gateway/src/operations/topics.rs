@@ -34,7 +34,9 @@ impl Agent {
             Err(error) if error.is(Kind::Conflict) => {
                 retry_while_unavailable(|| {
                     std::future::ready(
-                        self.gateway.topic(&name).map_err(|error| unavailable(error.message)),
+                        self.gateway
+                            .topic(&name)
+                            .map_err(|error| unavailable(error.message)),
                     )
                 })
                 .await
@@ -53,7 +55,11 @@ impl Agent {
             .replicas()
             .dead_letter_topic(name, DeadLetterTopicCreation::Always)
             .await;
-        self.audit("CreateTopics", name, outcome.map_err(|error| Kind::Invalid.error(error)))?;
+        self.audit(
+            "CreateTopics",
+            name,
+            outcome.map_err(|error| Kind::Invalid.error(error)),
+        )?;
         self.gateway.topic(name)
     }
 
@@ -61,7 +67,10 @@ impl Agent {
     #[env::boxed]
     pub async fn delete_topic(&self, topic: &TopicImage) -> Result<()> {
         reject_internal_topic(&topic.name)?;
-        let deletion = DeleteTopic { name: topic.name.to_string(), id: topic.id };
+        let deletion = DeleteTopic {
+            name: topic.name.to_string(),
+            id: topic.id,
+        };
         self.execute(deletion, ExecutionMode::Apply).await
     }
 
@@ -69,8 +78,11 @@ impl Agent {
     #[env::boxed]
     pub async fn add_partitions(&self, topic: &TopicImage, partition_count: i32) -> Result<()> {
         reject_internal_topic(&topic.name)?;
-        let request =
-            GrowTopic { name: topic.name.to_string(), total: partition_count, assignments: None };
+        let request = GrowTopic {
+            name: topic.name.to_string(),
+            total: partition_count,
+            assignments: None,
+        };
         self.execute(request, ExecutionMode::Apply).await
     }
 
@@ -118,10 +130,19 @@ impl Agent {
         partition: i32,
         offset: i64,
     ) -> Result<()> {
-        let partitions = vec![DeleteRecordsPartition { partition_index: partition, offset }];
+        let partitions = vec![DeleteRecordsPartition {
+            partition_index: partition,
+            offset,
+        }];
         let request = DeleteRecordsRequest {
-            topics: vec![DeleteRecordsTopic { name: (&*topic.name).into(), partitions }],
-            timeout_ms: REPLICATION_TIMEOUT.as_millis().try_into().unwrap_or(i32::MAX),
+            topics: vec![DeleteRecordsTopic {
+                name: (&*topic.name).into(),
+                partitions,
+            }],
+            timeout_ms: REPLICATION_TIMEOUT
+                .as_millis()
+                .try_into()
+                .unwrap_or(i32::MAX),
         };
         let kafka_clients = &self.gateway.kafka_clients;
         let response = kafka_clients

@@ -39,9 +39,13 @@ impl Agent {
         let accounts = self.gateway.accounts();
         self.require_user_exists(&*accounts.newest_policy().await?, name)?;
 
-        let mut outcomes =
-            accounts.change_policy(self.caller(), vec![self.user_deletion_change(name)]).await?;
-        outcomes.pop().unwrap_or(Ok(())).map_err(|error| deletion_error(name, error))
+        let mut outcomes = accounts
+            .change_policy(self.caller(), vec![self.user_deletion_change(name)])
+            .await?;
+        outcomes
+            .pop()
+            .unwrap_or(Ok(()))
+            .map_err(|error| deletion_error(name, error))
     }
 
     /// Fails as [`Agent::delete_user`] would, and changes nothing. The caller only has to be
@@ -53,9 +57,13 @@ impl Agent {
         self.require_user_exists(&policy_before, name)?;
 
         let deletion = self.user_deletion_change(name);
-        policy_before.check(&deletion).map_err(|error| deletion_error(name, error))?;
+        policy_before
+            .check(&deletion)
+            .map_err(|error| deletion_error(name, error))?;
         // Where administrators are tracked, the deletion also has to pass their check of the resulting policy.
-        let Some(administrators) = self.gateway.guard().administrators() else { return Ok(()) };
+        let Some(administrators) = self.gateway.guard().administrators() else {
+            return Ok(());
+        };
 
         let mut policy_after = Policy::clone(&policy_before);
         policy_after.apply(&deletion);
@@ -69,13 +77,12 @@ impl Agent {
         self.require_cluster_permission(Action::Alter)?;
         let policy = self.gateway.guard().policy();
         let credentials = policy.users().get(name).into_iter().flatten();
-        let salts =
-            credentials.filter(|(hash, _)| **hash != ScramHash::Imported).map(|(hash, stored)| {
-                PasswordSalt {
-                    hash: *hash,
-                    salt: stored.salt.clone(),
-                    iterations: stored.iterations,
-                }
+        let salts = credentials
+            .filter(|(hash, _)| **hash != ScramHash::Imported)
+            .map(|(hash, stored)| PasswordSalt {
+                hash: *hash,
+                salt: stored.salt.clone(),
+                iterations: stored.iterations,
             });
         Ok(salts.collect())
     }
@@ -90,21 +97,32 @@ impl Agent {
     ) -> Result<bool> {
         self.require_cluster_permission(Action::Alter)?;
         let policy = self.gateway.guard().policy();
-        Ok(policy.users().get(name).and_then(|credentials| credentials.get(&hash))
+        Ok(policy
+            .users()
+            .get(name)
+            .and_then(|credentials| credentials.get(&hash))
             == Some(credential))
     }
 
     fn user_deletion_change(&self, name: &str) -> PolicyChange {
         let env = self.gateway.env();
         let successor = UserId(env.random.next_u64());
-        PolicyChange::DeleteUser { user: name.to_owned(), at_ms: env.clock.wall_ms(), successor }
+        PolicyChange::DeleteUser {
+            user: name.to_owned(),
+            at_ms: env.clock.wall_ms(),
+            successor,
+        }
     }
 
     /// Fails if no user with this name can exist. A user exists if the policy mentions it, or the node's settings list it. If the broker trusts certificates or bearer tokens of an issuer, any name may be a user.
     fn require_user_exists(&self, policy: &Policy, name: &str) -> Result<()> {
-        let may_log_in = self.gateway.guard().administrators().is_some_and(|settings| {
-            settings.trusts_issuers || settings.listed_users.iter().any(|user| user == name)
-        });
+        let may_log_in = self
+            .gateway
+            .guard()
+            .administrators()
+            .is_some_and(|settings| {
+                settings.trusts_issuers || settings.listed_users.iter().any(|user| user == name)
+            });
         if may_log_in || policy.references_user(name) {
             Ok(())
         } else {

@@ -51,10 +51,17 @@ impl Agent {
         key: &IdempotencyKey,
     ) -> Result<Vec<usize>> {
         self.require_topic_change(Action::Write, &topic.name)?;
-        let request = FindBatches { partition: (topic.name.clone(), partition), key: key.clone() };
+        let request = FindBatches {
+            partition: (topic.name.clone(), partition),
+            key: key.clone(),
+        };
         let router = &self.gateway.router;
         router
-            .call_leader(&request.partition, &request, router.deadlines_after(REPLICATION_TIMEOUT))
+            .call_leader(
+                &request.partition,
+                &request,
+                router.deadlines_after(REPLICATION_TIMEOUT),
+            )
             .await
     }
 
@@ -86,10 +93,19 @@ impl Agent {
 
         let Deferral::Half { check_after_ms } = deferral else {
             let is_delayed = deferral == Deferral::Delayed;
-            let batch = if is_delayed { self.with_author_headers(batch)? } else { batch };
+            let batch = if is_delayed {
+                self.with_author_headers(batch)?
+            } else {
+                batch
+            };
             let producer = &gateway.internal_client().producer;
             let response = producer
-                .append((topic, partition), batch, Delivery::from_delayed(is_delayed), deadlines)
+                .append(
+                    (topic, partition),
+                    batch,
+                    Delivery::from_delayed(is_delayed),
+                    deadlines,
+                )
                 .await?;
             return Ok(response.offset);
         };
@@ -132,7 +148,11 @@ impl Agent {
         key: Option<&IdempotencyKey>,
     ) -> Result<Vec<Vec<Result<Response>>>> {
         self.require_topic_change(Action::Write, &topic.name)?;
-        let bytes = partitions.iter().flat_map(|(_, batches)| batches).map(Bytes::len).sum();
+        let bytes = partitions
+            .iter()
+            .flat_map(|(_, batches)| batches)
+            .map(Bytes::len)
+            .sum();
         self.charge_quota_and_wait(QuotaKind::Produce, bytes).await;
 
         let node = self.gateway.internal_client().node();
@@ -156,8 +176,10 @@ impl Agent {
             .into_iter()
             .map(|(partition, batches)| append_in_order(partition, batches))
             .collect();
-        let partition_results: Vec<_> =
-            stream::iter(per_partition).buffered(CONCURRENT_PARTITIONS_MAX).collect().await;
+        let partition_results: Vec<_> = stream::iter(per_partition)
+            .buffered(CONCURRENT_PARTITIONS_MAX)
+            .collect()
+            .await;
 
         let mut confirmed = Vec::with_capacity(partition_results.len());
         for (mut outcomes, recovery_checks) in partition_results {
@@ -183,7 +205,11 @@ impl Agent {
     ) -> Result<Response> {
         let mut batch = self.without_forged_headers(batch, None)?;
         // The leader hides the author header only in a topic with delayed delivery.
-        if self.gateway.topic_config(topic.id).is_some_and(|config| config.delivery_delay) {
+        if self
+            .gateway
+            .topic_config(topic.id)
+            .is_some_and(|config| config.delivery_delay)
+        {
             batch = self.with_author_headers(batch)?;
         }
 
@@ -238,15 +264,16 @@ impl Agent {
             is_delayed: false,
         };
 
-        router.call_leader(&topic_partition, &request, deadlines).await.map_err(|error| match error
-            .kind
-        {
-            // The key gives the producer id, and the request's checksum the sequence. So a wrong sequence means other content under the same key.
-            Kind::OutOfSequence => {
-                Kind::Conflict.error("The idempotency key was used for another request.")
-            }
-            _ => error,
-        })
+        router
+            .call_leader(&topic_partition, &request, deadlines)
+            .await
+            .map_err(|error| match error.kind {
+                // The key gives the producer id, and the request's checksum the sequence. So a wrong sequence means other content under the same key.
+                Kind::OutOfSequence => {
+                    Kind::Conflict.error("The idempotency key was used for another request.")
+                }
+                _ => error,
+            })
     }
 
     /// Sets `delivery.delay=true` on a topic, which delayed and transactional messages need. The caller must be allowed to alter its configs.
@@ -260,20 +287,28 @@ impl Agent {
             .map_err(|error| error.kind.error(error_message(&error.message)))?;
 
         let config = self.gateway.wait_for_config(topic.id).await?;
-        Kind::Conflict.ensure(!config.log.cleanup.compact, error_message("it is compacted"))?;
+        Kind::Conflict.ensure(
+            !config.log.cleanup.compact,
+            error_message("it is compacted"),
+        )?;
 
-        let edit = ("delivery.delay".to_owned(), RequestedEdit::Set("true".to_owned()));
+        let edit = (
+            "delivery.delay".to_owned(),
+            RequestedEdit::Set("true".to_owned()),
+        );
         let resource = ConfigResource::Topic(topic.name.to_string());
-        let request =
-            AlterConfigRequest { resource, change: RequestedChange::Incremental(vec![edit]) };
+        let request = AlterConfigRequest {
+            resource,
+            change: RequestedChange::Incremental(vec![edit]),
+        };
 
-        self.execute(request, broker::admin::ExecutionMode::Apply).await.map_err(
-            |error| match error.kind {
+        self.execute(request, broker::admin::ExecutionMode::Apply)
+            .await
+            .map_err(|error| match error.kind {
                 // Keep this kind, because it tells the client to retry.
                 Kind::Unavailable => error,
                 _ => Kind::Conflict.error(error_message(&error.message)),
-            },
-        )
+            })
     }
 }
 

@@ -35,11 +35,26 @@ pub(super) struct HealthCheck {
 }
 
 pub(super) const HEALTH_CHECKS: [HealthCheck; 6] = [
-    HealthCheck { name: "All nodes answer, and a majority has a controller", run: check_nodes },
-    HealthCheck { name: "Every partition has a leader and its replicas", run: check_partitions },
-    HealthCheck { name: "All disks work and have room", run: check_disks },
-    HealthCheck { name: "Groups keep up with their topics", run: check_groups },
-    HealthCheck { name: "No dead letter is open", run: check_dead_letters },
+    HealthCheck {
+        name: "All nodes answer, and a majority has a controller",
+        run: check_nodes,
+    },
+    HealthCheck {
+        name: "Every partition has a leader and its replicas",
+        run: check_partitions,
+    },
+    HealthCheck {
+        name: "All disks work and have room",
+        run: check_disks,
+    },
+    HealthCheck {
+        name: "Groups keep up with their topics",
+        run: check_groups,
+    },
+    HealthCheck {
+        name: "No dead letter is open",
+        run: check_dead_letters,
+    },
     HealthCheck {
         name: "This node's listeners are protected, and its certificates are valid",
         run: check_security,
@@ -48,7 +63,11 @@ pub(super) const HEALTH_CHECKS: [HealthCheck; 6] = [
 
 /// Runs all health checks, and adds the problems that single nodes have reported. Returns the findings, and the names of the checks that have passed.
 pub(super) fn run_checks(input: CheckInput<'_>) -> (Findings, Vec<&'static str>) {
-    let CheckInput { agent, node_reports: reports, .. } = input;
+    let CheckInput {
+        agent,
+        node_reports: reports,
+        ..
+    } = input;
     let mut findings = Findings::default();
     let mut passed = Vec::new();
     for HealthCheck { name, run } in HEALTH_CHECKS {
@@ -76,14 +95,32 @@ pub(super) fn run_checks(input: CheckInput<'_>) -> (Findings, Vec<&'static str>)
 }
 
 /// Reports the problems of the metadata quorum, nodes that are down, drained or not responding, and too few voters.
-fn check_nodes(CheckInput { agent, cluster_stats, .. }: CheckInput<'_>, findings: &mut Findings) {
+fn check_nodes(
+    CheckInput {
+        agent,
+        cluster_stats,
+        ..
+    }: CheckInput<'_>,
+    findings: &mut Findings,
+) {
     let gateway = agent.gateway();
     let image = gateway.image();
-    findings.all.extend(gateway.cluster_health().problems.into_iter().map(Finding::from));
+    findings.all.extend(
+        gateway
+            .cluster_health()
+            .problems
+            .into_iter()
+            .map(Finding::from),
+    );
 
     for node in image.brokers() {
         // A node with a hung disk still runs, and has a finding of its own.
-        if gateway.internal_client().node().quorum.reports_hung_disk(node.id) {
+        if gateway
+            .internal_client()
+            .node()
+            .quorum
+            .reports_hung_disk(node.id)
+        {
             continue;
         }
         if node.fenced {
@@ -91,7 +128,10 @@ fn check_nodes(CheckInput { agent, cluster_stats, .. }: CheckInput<'_>, findings
         } else if image.service_state(node.id) == broker::ServiceState::Drained {
             findings.add(
                 NODE_DRAINED,
-                format!("Node {} is drained, so it leads only where no other node can.", node.id),
+                format!(
+                    "Node {} is drained, so it leads only where no other node can.",
+                    node.id
+                ),
             );
         } else if cluster_stats.missing_nodes.contains(&node.id.0) {
             findings.add(
@@ -101,9 +141,15 @@ fn check_nodes(CheckInput { agent, cluster_stats, .. }: CheckInput<'_>, findings
         }
     }
 
-    match (image.brokers().count(), gateway.quorum_status().voters.len()) {
+    match (
+        image.brokers().count(),
+        gateway.quorum_status().voters.len(),
+    ) {
         (2, _) => {
-            findings.add(TWO_NODES, "A cluster of two nodes can stop when one fails.".to_owned());
+            findings.add(
+                TWO_NODES,
+                "A cluster of two nodes can stop when one fails.".to_owned(),
+            );
         }
         (nodes @ VOTERS_MIN.., voters @ ..VOTERS_MIN) => findings.add(
             FEW_VOTERS,
@@ -115,7 +161,11 @@ fn check_nodes(CheckInput { agent, cluster_stats, .. }: CheckInput<'_>, findings
 
 /// Reports the partitions that lack in-sync replicas, that acknowledge no records, or whose leader is not the preferred replica.
 fn check_partitions(
-    CheckInput { agent, cluster_stats, node_reports: reports }: CheckInput<'_>,
+    CheckInput {
+        agent,
+        cluster_stats,
+        node_reports: reports,
+    }: CheckInput<'_>,
     findings: &mut Findings,
 ) {
     for (problem, count, description) in [
@@ -143,7 +193,12 @@ fn check_partitions(
         }
     }
 
-    for NodeReport { node, stuck_partitions, .. } in reports {
+    for NodeReport {
+        node,
+        stuck_partitions,
+        ..
+    } in reports
+    {
         if !stuck_partitions.is_empty() {
             let first_visible = stuck_partitions
                 .iter()
@@ -177,7 +232,11 @@ fn check_disks(CheckInput { cluster_stats, .. }: CheckInput<'_>, findings: &mut 
 
 /// Reports the groups that lost records to retention, that have a lag and no members, whose lag keeps growing, or whose members' subscriptions differ. Skips what the caller may not describe.
 fn check_groups(
-    CheckInput { agent, cluster_stats, node_reports: reports }: CheckInput<'_>,
+    CheckInput {
+        agent,
+        cluster_stats,
+        node_reports: reports,
+    }: CheckInput<'_>,
     findings: &mut Findings,
 ) {
     let is_lag_growing = |name| {
@@ -202,8 +261,10 @@ fn check_groups(
                 format!("Records of '{topic}' were deleted before the group '{name}' read them."),
             );
         } else if *lag > 0 && group.members == 0 {
-            findings
-                .add(GROUP_IDLE, format!("The group '{name}' has a lag of {lag} and no members."));
+            findings.add(
+                GROUP_IDLE,
+                format!("The group '{name}' has a lag of {lag} and no members."),
+            );
         } else if *lag > GROWING_LAG_MIN && is_lag_growing(name) {
             findings.add(
                 GROUP_FALLS_BEHIND,
@@ -213,7 +274,9 @@ fn check_groups(
 
         // The suggested command gets the group's name only if that is safe: clients choose the name, and people paste the command into a shell.
         let is_shell_safe = name.starts_with(char::is_alphanumeric)
-            && name.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
+            && name
+                .chars()
+                .all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
         if is_shell_safe && let Some(new_finding) = findings.all.get_mut(count_before) {
             new_finding.command =
                 DESCRIBE_GROUP_COMMAND.map(|command| command.replace("GROUP", name));
@@ -232,14 +295,21 @@ fn check_groups(
 
 /// Reports the topics with dead letters that were neither redriven nor discarded.
 fn check_dead_letters(
-    CheckInput { agent, cluster_stats, .. }: CheckInput<'_>,
+    CheckInput {
+        agent,
+        cluster_stats,
+        ..
+    }: CheckInput<'_>,
     findings: &mut Findings,
 ) {
     for topic in cluster_stats.image.topics() {
         if let Some(count @ 1..) = cluster_stats.topic(topic.id).open_dead_letters
             && agent.is_allowed(Action::Describe, Resource::topic(&topic.name))
         {
-            findings.add(DEAD_LETTERS, format!("Open dead letters in '{}': {count}.", topic.name));
+            findings.add(
+                DEAD_LETTERS,
+                format!("Open dead letters in '{}': {count}.", topic.name),
+            );
         }
     }
 }
@@ -264,7 +334,11 @@ fn find_topic_with_missed_records<'a>(
 
 /// Reports listeners that need no authentication, and certificates that expire soon or that a node has rejected on renewal.
 fn check_security(
-    CheckInput { agent, node_reports: reports, .. }: CheckInput<'_>,
+    CheckInput {
+        agent,
+        node_reports: reports,
+        ..
+    }: CheckInput<'_>,
     findings: &mut Findings,
 ) {
     let guard = agent.gateway().guard();
@@ -284,5 +358,10 @@ fn check_security(
             "This cluster was secured, and this node runs without authentication.".to_owned(),
         );
     }
-    findings.all.extend(reports.iter().flat_map(|report| &report.certificates).cloned());
+    findings.all.extend(
+        reports
+            .iter()
+            .flat_map(|report| &report.certificates)
+            .cloned(),
+    );
 }

@@ -52,13 +52,21 @@ impl Finding {
 impl std::fmt::Display for Finding {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{} {}", self.summary, self.fix)?;
-        self.command.as_ref().map_or(Ok(()), |command| write!(f, " Run: {command}"))
+        self.command
+            .as_ref()
+            .map_or(Ok(()), |command| write!(f, " Run: {command}"))
     }
 }
 
 impl From<broker::HealthProblem> for Finding {
     fn from(problem: broker::HealthProblem) -> Finding {
-        let broker::HealthProblem { id, is_critical, summary, fix, command } = problem;
+        let broker::HealthProblem {
+            id,
+            is_critical,
+            summary,
+            fix,
+            command,
+        } = problem;
         Finding {
             id,
             severity: if is_critical { Critical } else { Warning },
@@ -99,7 +107,12 @@ impl Findings {
 
     /// Adds a finding of the kind `problem`, unless there are already `FINDINGS_PER_KIND_MAX` of that kind, which could hide the others.
     pub(super) fn add(&mut self, problem: ProblemKind, summary: String) {
-        let ProblemKind { id, severity, fix, command } = problem;
+        let ProblemKind {
+            id,
+            severity,
+            fix,
+            command,
+        } = problem;
         if self.all.iter().filter(|finding| finding.id == id).count() < FINDINGS_PER_KIND_MAX {
             self.all.push(Finding {
                 id: id.into(),

@@ -21,15 +21,23 @@ const MEMORY_STALL_MIN: Duration = Duration::from_secs(10);
 /// Collects the health problems that only this node knows, for the node that assesses the cluster.
 pub(crate) async fn build_node_report(inspector: &Inspector) -> NodeReport {
     // A group coordinator that is slow to respond must not hide the other problems.
-    let mixed_groups =
-        timeout(SCRAPE_WAIT / 2, GroupInspection::with_mismatched_subscriptions(inspector))
-            .await
-            .unwrap_or_default();
+    let mixed_groups = timeout(
+        SCRAPE_WAIT / 2,
+        GroupInspection::with_mismatched_subscriptions(inspector),
+    )
+    .await
+    .unwrap_or_default();
     let client = &inspector.internal_client;
     let stuck_partitions = client.replicas.replicator.stuck_partitions();
     let protocols = inspector.protocols.read();
     let mut findings = check_stalled_work(client);
-    findings.extend(inspector.cluster.local_problems().into_iter().map(Finding::from));
+    findings.extend(
+        inspector
+            .cluster
+            .local_problems()
+            .into_iter()
+            .map(Finding::from),
+    );
     NodeReport {
         node: client.node().id,
         findings,
@@ -40,7 +48,10 @@ pub(crate) async fn build_node_report(inspector: &Inspector) -> NodeReport {
             .collect(),
         mismatched_groups: mixed_groups,
         outdated_clients: outdated::describe_outdated_clients(),
-        stalled_mirrors: protocols.iter().flat_map(|protocol| protocol.stalled_mirrors()).collect(),
+        stalled_mirrors: protocols
+            .iter()
+            .flat_map(|protocol| protocol.stalled_mirrors())
+            .collect(),
         incomplete_mirrors: protocols
             .iter()
             .flat_map(|protocol| protocol.incomplete_mirrors())
@@ -50,8 +61,9 @@ pub(crate) async fn build_node_report(inspector: &Inspector) -> NodeReport {
 
 /// Asks all nodes for the health problems that only they know. Leaves out a node that does not respond, which has a finding of its own.
 pub(super) async fn collect_node_reports(agent: &Agent) -> Vec<NodeReport> {
-    let replies =
-        call_all_nodes_with_timeout(agent, &NodeRequest::Health, SCRAPE_WAIT).await.by_node;
+    let replies = call_all_nodes_with_timeout(agent, &NodeRequest::Health, SCRAPE_WAIT)
+        .await
+        .by_node;
     let reports = replies.into_iter().filter_map(|(_, reply)| match reply {
         NodeResponse::Health(report) => Some(*report),
         _ => None,
@@ -71,7 +83,10 @@ fn check_certificates(client: &InternalClient) -> Vec<Finding> {
             }
             _ => continue,
         };
-        let summary = format!("The certificate {} of node {node} {expiry}.", certificate.subject);
+        let summary = format!(
+            "The certificate {} of node {node} {expiry}.",
+            certificate.subject
+        );
         findings.add(CERTIFICATE_EXPIRES, summary);
     }
     for rejected in client.guard.rejected_certificates() {

@@ -13,8 +13,11 @@ const INEFFECTIVE_DENIAL: ProblemKind = ProblemKind {
     command: Some("walser acl list"),
 };
 /// Such an ACL opens nothing, and clusters that come from Kafka have some for their brokers.
-const INEFFECTIVE_GRANT: ProblemKind =
-    ProblemKind { id: "grant_ineffective", severity: Info, ..INEFFECTIVE_DENIAL };
+const INEFFECTIVE_GRANT: ProblemKind = ProblemKind {
+    id: "grant_ineffective",
+    severity: Info,
+    ..INEFFECTIVE_DENIAL
+};
 const INEFFECTIVE_QUOTA: ProblemKind = ProblemKind {
     id: "quota_ineffective",
     severity: Warning,
@@ -33,8 +36,15 @@ pub(super) fn check_acls_and_quotas(agent: &Agent, findings: &mut Findings) {
     };
 
     for acl in policy.acls().iter() {
-        if let Some(defect) = acl.find_mistake(&config.security.super_users).filter(is_mistake) {
-            let problem = if acl.allows { INEFFECTIVE_GRANT } else { INEFFECTIVE_DENIAL };
+        if let Some(defect) = acl
+            .find_mistake(&config.security.super_users)
+            .filter(is_mistake)
+        {
+            let problem = if acl.allows {
+                INEFFECTIVE_GRANT
+            } else {
+                INEFFECTIVE_DENIAL
+            };
             findings.add(problem, format!("The ACL '{acl}' does not work: {defect}."));
         }
     }
@@ -44,8 +54,10 @@ pub(super) fn check_acls_and_quotas(agent: &Agent, findings: &mut Findings) {
     }
     for entity in policy.quotas().keys() {
         if let Some(defect) = entity.find_mistake().filter(is_mistake) {
-            findings
-                .add(INEFFECTIVE_QUOTA, format!("The quota of {entity} does not work: {defect}."));
+            findings.add(
+                INEFFECTIVE_QUOTA,
+                format!("The quota of {entity} does not work: {defect}."),
+            );
         }
     }
 }

@@ -61,10 +61,18 @@ pub(super) const DISK_FAILED: ProblemKind = ProblemKind {
 };
 const FREE_SPACE_ADVICE: &str =
     "Lower retention.ms or retention.bytes of the largest topics, delete topics, or add space.";
-pub(super) const DISK_FULL: ProblemKind =
-    ProblemKind { id: "disk_full", severity: Critical, fix: FREE_SPACE_ADVICE, command: None };
-pub(super) const DISK_LOW: ProblemKind =
-    ProblemKind { id: "disk_low", severity: Warning, fix: FREE_SPACE_ADVICE, command: None };
+pub(super) const DISK_FULL: ProblemKind = ProblemKind {
+    id: "disk_full",
+    severity: Critical,
+    fix: FREE_SPACE_ADVICE,
+    command: None,
+};
+pub(super) const DISK_LOW: ProblemKind = ProblemKind {
+    id: "disk_low",
+    severity: Warning,
+    fix: FREE_SPACE_ADVICE,
+    command: None,
+};
 pub(super) const DESCRIBE_GROUP_COMMAND: Option<&str> = Some("walser group describe GROUP");
 pub(super) const GROUP_MISSED_RECORDS: ProblemKind = ProblemKind {
     id: "group_overtaken",

@@ -22,7 +22,10 @@ pub(super) async fn find_idle_queues(agent: &Agent) -> IdleQueues {
     let image = agent.gateway().image();
     if image.topology().queues().next().is_none() {
         // Without any queue, the nodes need not count their backlogs.
-        return IdleQueues { summaries: Vec::new(), is_complete: true };
+        return IdleQueues {
+            summaries: Vec::new(),
+            is_complete: true,
+        };
     }
 
     let cluster_stats = agent.gateway().stats_collector().cluster_stats().await;
@@ -30,8 +33,11 @@ pub(super) async fn find_idle_queues(agent: &Agent) -> IdleQueues {
     let mut partial_backlogs = Vec::new();
     for (_, reply) in responses.by_node {
         if let NodeResponse::Backlogs(readers) = reply {
-            partial_backlogs
-                .extend(readers.into_iter().filter(|reader| reader.backlog.kind == "queue"));
+            partial_backlogs.extend(
+                readers
+                    .into_iter()
+                    .filter(|reader| reader.backlog.kind == "queue"),
+            );
         }
     }
 
@@ -61,8 +67,10 @@ pub(super) async fn find_idle_queues(agent: &Agent) -> IdleQueues {
 /// Whether it is a problem if this queue has no consumers. Dead letters have a finding of their own, and a queue that delays messages by
 /// their TTL needs no consumer.
 fn expects_consumers(queue: &Queue, cluster_stats: &Survey) -> bool {
-    let has_dead_letters =
-        cluster_stats.topic(queue.topic).open_dead_letters.is_some_and(|count| count > 0);
+    let has_dead_letters = cluster_stats
+        .topic(queue.topic)
+        .open_dead_letters
+        .is_some_and(|count| count > 0);
     let is_delay_queue =
         queue.arguments.message_ttl_ms.is_some() && queue.arguments.dead_letter_exchange.is_some();
     !has_dead_letters && !is_delay_queue
@@ -70,5 +78,8 @@ fn expects_consumers(queue: &Queue, cluster_stats: &Survey) -> bool {
 
 fn describe_idle_queue(backlog: &Backlog) -> String {
     let waiting = backlog.waiting.unwrap_or(0);
-    format!("The queue '{}' has a backlog of {waiting} and no consumers.", backlog.reader)
+    format!(
+        "The queue '{}' has a backlog of {waiting} and no consumers.",
+        backlog.reader
+    )
 }

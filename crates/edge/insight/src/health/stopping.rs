@@ -60,8 +60,10 @@ pub fn is_other_node_catching_up(agent: &Agent) -> Result<bool> {
     agent.require_cluster_permission(Action::Describe)?;
     let gateway = agent.gateway();
     let image = gateway.image();
-    let mut others =
-        image.brokers().map(|broker| broker.id).filter(|node| *node != gateway.node_id());
+    let mut others = image
+        .brokers()
+        .map(|broker| broker.id)
+        .filter(|node| *node != gateway.node_id());
     Ok(others.any(|node| image.is_alive(node) && !is_in_sync(gateway, node)))
 }
 
@@ -97,7 +99,9 @@ async fn find_unresponsive_nodes(agent: &Agent) -> Vec<i32> {
     Box::pin(gateway.internal_client().node().wait_until_applied()).await;
 
     // The controller notices a crash only after some seconds, so an empty request serves as a ping.
-    call_all_nodes(agent, &NodeRequest::Lags(Vec::new())).await.missing_nodes
+    call_all_nodes(agent, &NodeRequest::Lags(Vec::new()))
+        .await
+        .missing_nodes
 }
 
 /// Whether all replicas on a node are in the ISR, except those that have no leader or that a reassignment is adding.
@@ -148,9 +152,13 @@ fn count_incoming_partitions_at_risk(gateway: &Gateway, node: NodeId, scope: Rea
         for (partition_index, partition) in (0..).zip(&topic.partitions) {
             let reassignment = topic.reassignments.get(&partition_index);
             let replication_factor = reassignment
-                .map_or(partition.replicas.len(), |reassignment| reassignment.target.len());
-            let min_isr =
-                config.as_ref().map_or(1, |config| config.min_in_sync(replication_factor)).max(1);
+                .map_or(partition.replicas.len(), |reassignment| {
+                    reassignment.target.len()
+                });
+            let min_isr = config
+                .as_ref()
+                .map_or(1, |config| config.min_in_sync(replication_factor))
+                .max(1);
             let may_arrive = match reassignment {
                 Some(reassignment) => balancer_may_move || reassignment.target.contains(&node),
                 None => balancer_may_move && partition.is_fully_in_sync(),
@@ -201,15 +209,21 @@ async fn reasons_against_stop(
 
     for topic in image.topics() {
         let config = gateway.topic_config(topic.id);
-        for (partition_index, partition) in
-            (0..).zip(&topic.partitions).filter(|(_, partition)| partition.isr.contains(&node))
+        for (partition_index, partition) in (0..)
+            .zip(&topic.partitions)
+            .filter(|(_, partition)| partition.isr.contains(&node))
         {
             let min_isr = config
                 .as_ref()
-                .map_or(1, |config| config.min_in_sync(topic.replication_factor(partition_index)))
+                .map_or(1, |config| {
+                    config.min_in_sync(topic.replication_factor(partition_index))
+                })
                 .max(1);
-            let mut remaining_isr =
-                partition.isr.iter().filter(|replica| stays_up(**replica)).count();
+            let mut remaining_isr = partition
+                .isr
+                .iter()
+                .filter(|replica| stays_up(**replica))
+                .count();
             if let Some(reassignment) = topic.reassignments.get(&partition_index)
                 && reassignment.target.contains(&node)
             {
@@ -233,7 +247,9 @@ async fn reasons_against_stop(
         }
     }
     if unnamed_partitions > 0 {
-        reasons.push(format!("Other partitions that would lack replicas: {unnamed_partitions}."));
+        reasons.push(format!(
+            "Other partitions that would lack replicas: {unnamed_partitions}."
+        ));
     }
 
     let incoming_count = count_incoming_partitions_at_risk(gateway, node, scope);
@@ -248,13 +264,16 @@ async fn reasons_against_stop(
     if !reasons.is_empty() {
         reasons.splice(
             ..0,
-            other_stopping_nodes.iter().map(|other| format!("Node {other} is stopping.")),
+            other_stopping_nodes
+                .iter()
+                .map(|other| format!("Node {other} is stopping.")),
         );
     }
 
     // The controller keeps a slow (demoted) node out of the ISRs, so waiting for it would be in vain.
-    let demoted =
-        image.brokers().find(|broker| stays_up(broker.id) && image.is_excluded_from_isr(broker.id));
+    let demoted = image
+        .brokers()
+        .find(|broker| stays_up(broker.id) && image.is_excluded_from_isr(broker.id));
     if let Some(demoted) = demoted
         && !reasons.is_empty()
     {

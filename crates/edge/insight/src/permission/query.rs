@@ -33,19 +33,28 @@ impl PermissionQuery {
     /// The resource.
     #[must_use]
     pub fn resource(&self) -> Resource<'_> {
-        Resource { kind: self.kind, name: &self.name }
+        Resource {
+            kind: self.kind,
+            name: &self.name,
+        }
     }
 
     /// The rest of the name, if the resource is a topic whose name has this prefix.
     #[must_use]
     pub fn strip_topic_prefix(&self, prefix: &str) -> Option<&str> {
-        self.name.strip_prefix(prefix).filter(|_| self.kind == ResourceKind::Topic)
+        self.name
+            .strip_prefix(prefix)
+            .filter(|_| self.kind == ResourceKind::Topic)
     }
 }
 
 /// The answer to a permission check.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "http", derive(schemars::JsonSchema), schemars(rename = "Decision"))]
+#[cfg_attr(
+    feature = "http",
+    derive(schemars::JsonSchema),
+    schemars(rename = "Decision")
+)]
 pub struct PermissionDecision {
     /// Whether the request is allowed.
     pub allowed: bool,
@@ -56,12 +65,18 @@ pub struct PermissionDecision {
 impl PermissionDecision {
     /// A denial that no ACL can lift.
     pub fn denied(reason: impl Into<String>) -> PermissionDecision {
-        PermissionDecision { allowed: false, reason: reason.into() }
+        PermissionDecision {
+            allowed: false,
+            reason: reason.into(),
+        }
     }
 }
 
 impl From<AccessDecision> for PermissionDecision {
     fn from(decision: AccessDecision) -> PermissionDecision {
-        PermissionDecision { allowed: decision.is_allowed(), reason: decision.to_string() }
+        PermissionDecision {
+            allowed: decision.is_allowed(),
+            reason: decision.to_string(),
+        }
     }
 }

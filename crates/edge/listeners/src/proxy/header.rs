@@ -27,8 +27,12 @@ pub(super) enum ParsedHeader {
 
 /// Parses the bytes read so far as a PROXY header of either version. `None` if they cannot be the start of one.
 pub(super) fn parse(bytes: &[u8]) -> Option<ParsedHeader> {
-    let could_start_with =
-        |signature: &[u8]| signature.iter().zip(bytes).all(|(expected, byte)| expected == byte);
+    let could_start_with = |signature: &[u8]| {
+        signature
+            .iter()
+            .zip(bytes)
+            .all(|(expected, byte)| expected == byte)
+    };
     match bytes.len() {
         0 => Some(ParsedHeader::Incomplete(1)),
         _ if could_start_with(V1_START) => parse_v1(bytes),
@@ -87,7 +91,11 @@ mod tests {
                 ParsedHeader::Incomplete(count) => known += count,
                 ParsedHeader::Complete(client) => {
                     assert_eq!(known, bytes.len());
-                    return Some(client.map(|address| address.to_string()).unwrap_or_default());
+                    return Some(
+                        client
+                            .map(|address| address.to_string())
+                            .unwrap_or_default(),
+                    );
                 }
             }
         }
@@ -96,9 +104,19 @@ mod tests {
     #[test]
     fn both_versions_give_the_client_and_anything_else_is_refused() {
         let block = |rest: &[u8]| [V2_START, rest].concat();
-        let v6 = [&b"\x21\x21\0\x24"[..], &[0; 15], &[1], &[0; 16], b"\0\x07\0\x01"].concat();
+        let v6 = [
+            &b"\x21\x21\0\x24"[..],
+            &[0; 15],
+            &[1],
+            &[0; 16],
+            b"\0\x07\0\x01",
+        ]
+        .concat();
         for (bytes, expected) in [
-            (b"PROXY TCP4 10.0.0.7 10.0.0.1 4711 1883\r\n".to_vec(), Some("10.0.0.7:4711")),
+            (
+                b"PROXY TCP4 10.0.0.7 10.0.0.1 4711 1883\r\n".to_vec(),
+                Some("10.0.0.7:4711"),
+            ),
             (b"PROXY TCP6 ::7 ::1 47 1883\r\n".to_vec(), Some("[::7]:47")),
             (b"PROXY UNKNOWN\r\n".to_vec(), Some("")),
             (

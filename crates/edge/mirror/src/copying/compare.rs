@@ -53,7 +53,12 @@ impl LocalLog {
                 && start == end
                 && partition.stored_end() == end
             {
-                return Ok(LocalLog { start, end, last_batch: None, last_stable: end });
+                return Ok(LocalLog {
+                    start,
+                    end,
+                    last_batch: None,
+                    last_stable: end,
+                });
             }
 
             let log = partition.log()?;
@@ -73,8 +78,13 @@ impl LocalLog {
             })
         };
         let partition = worker.partition.clone();
-        let result =
-            worker.mirrors.internal_client.replicas.cold_reads.run(move || read(partition)).await;
+        let result = worker
+            .mirrors
+            .internal_client
+            .replicas
+            .cold_reads
+            .run(move || read(partition))
+            .await;
         result
             .map_err(|error| error.to_string())?
             .map_err(|error| format!("the copy cannot be read: {error}"))
@@ -102,13 +112,23 @@ pub(super) async fn verify_against_source(
         .metadata
         .clone()
         .ok_or(FetchBlocker::Temporary("the leader has changed".to_owned()))?;
-    let LocalLog { start, end, last_batch, last_stable } =
-        LocalLog::read(worker).await.map_err(FetchBlocker::Temporary)?;
-    worker.progress.last_batch_ms =
-        last_batch.map(|header| header.max_timestamp.0).filter(|ms| *ms > 0);
+    let LocalLog {
+        start,
+        end,
+        last_batch,
+        last_stable,
+    } = LocalLog::read(worker)
+        .await
+        .map_err(FetchBlocker::Temporary)?;
+    worker.progress.last_batch_ms = last_batch
+        .map(|header| header.max_timestamp.0)
+        .filter(|ms| *ms > 0);
 
     let topic = cluster.topic(&id.topic).await;
-    clients.source.ensure_cluster_id(cluster_id).map_err(FetchBlocker::Temporary)?;
+    clients
+        .source
+        .ensure_cluster_id(cluster_id)
+        .map_err(FetchBlocker::Temporary)?;
     let topic = topic?;
     let source_partition = topic
         .partition(id.index)
@@ -116,12 +136,14 @@ pub(super) async fn verify_against_source(
     let source_partition = source_partition.ok_or(FetchBlocker::Mismatch(
         "the source has deleted the topic, and created another with its name".to_owned(),
     ))?;
-    let node = source_partition
-        .leader
-        .ok_or(FetchBlocker::Temporary("the source has no leader".to_owned()))?;
+    let node = source_partition.leader.ok_or(FetchBlocker::Temporary(
+        "the source has no leader".to_owned(),
+    ))?;
     let epoch = source_partition
         .leader_epoch
-        .ok_or(FetchBlocker::Temporary("the source tells no leader epoch".to_owned()))?;
+        .ok_or(FetchBlocker::Temporary(
+            "the source tells no leader epoch".to_owned(),
+        ))?;
 
     // Copied batches keep the source's leader epochs, so the local epoch has to be raised above them first.
     if epoch >= worker.leader_epoch && !is_disabled_for_test("epochs") {
@@ -133,8 +155,11 @@ pub(super) async fn verify_against_source(
     let removed_max_timestamp = max_timestamp_of_removed(worker, end)
         .filter(|_| last_batch.is_none() && end.0 > state.start);
     // Fetch the last copied offset if there is something to compare it with.
-    let probe_offset =
-        if last_batch.is_some() || removed_max_timestamp.is_some() { end - 1 } else { end };
+    let probe_offset = if last_batch.is_some() || removed_max_timestamp.is_some() {
+        end - 1
+    } else {
+        end
+    };
     let probe = source_clients::send_fetch(
         &cluster.connect_to_node(node).await?,
         &[(worker, epoch, probe_offset)],
@@ -143,15 +168,20 @@ pub(super) async fn verify_against_source(
     )
     .await;
     let response = probe.map_err(FetchBlocker::Temporary)?.0.pop().flatten();
-    let response = response
-        .ok_or(FetchBlocker::Temporary("the source leaves the partition out".to_owned()))?;
+    let response = response.ok_or(FetchBlocker::Temporary(
+        "the source leaves the partition out".to_owned(),
+    ))?;
 
     let mut next_offset = end;
     match ErrorCode::from_wire(response.error_code) {
         ErrorCode::OffsetOutOfRange => {
-            let query = [(TopicPartition::new(id.topic.clone(), id.index), OffsetSpec::Earliest)];
-            let listed =
-                Admin::new(cluster).list_offsets(Isolation::ReadUncommitted, &query).await?;
+            let query = [(
+                TopicPartition::new(id.topic.clone(), id.index),
+                OffsetSpec::Earliest,
+            )];
+            let listed = Admin::new(cluster)
+                .list_offsets(Isolation::ReadUncommitted, &query)
+                .await?;
             next_offset = listed
                 .first()
                 .and_then(|entry| entry.offset)
@@ -159,7 +189,10 @@ pub(super) async fn verify_against_source(
                 .ok_or_else(|| diverged_before(end))?;
         }
         ErrorCode::None if removed_max_timestamp.is_some() => {
-            let bytes = response.records.and_then(|records| records.to_bytes()).unwrap_or_default();
+            let bytes = response
+                .records
+                .and_then(|records| records.to_bytes())
+                .unwrap_or_default();
             let is_later = |header: BatchHeader| {
                 header.base_offset < end && Some(header.max_timestamp.0) > removed_max_timestamp
             };
@@ -184,8 +217,10 @@ pub(super) async fn verify_against_source(
                     Some(epoch_end) => epoch_end < end,
                     None => local_batch.leader_epoch > epoch,
                 };
-                let bytes =
-                    response.records.and_then(|records| records.to_bytes()).unwrap_or_default();
+                let bytes = response
+                    .records
+                    .and_then(|records| records.to_bytes())
+                    .unwrap_or_default();
                 match BatchHeader::parse(&bytes) {
                     _ if source_is_shorter => return Err(diverged_before(end)),
                     Ok(source_batch) if !batches_match(&local_batch, &source_batch) => {
@@ -204,7 +239,10 @@ pub(super) async fn verify_against_source(
     }
 
     let has_open_transaction = last_stable < end;
-    let tiered_range = worker.partition.remote_log().filter(|tiered| tiered.start < tiered.end);
+    let tiered_range = worker
+        .partition
+        .remote_log()
+        .filter(|tiered| tiered.start < tiered.end);
     let copied_ms = last_batch
         .map(|header| header.max_timestamp.0)
         .or(tiered_range.as_ref().map(|tiered| tiered.max_timestamp));
@@ -307,11 +345,23 @@ mod tests {
     #[test]
     fn only_a_rewrite_explains_another_checksum() {
         let mut batch = BatchBuilder::new(Codec::None);
-        batch.push(Timestamp(1), None, None, &[]).push(Timestamp(1), None, None, &[]);
+        batch
+            .push(Timestamp(1), None, None, &[])
+            .push(Timestamp(1), None, None, &[]);
         let whole = BatchHeader::parse(&batch.build().unwrap()).unwrap();
-        let other = |record_count, crc| BatchHeader { crc, record_count, ..whole };
+        let other = |record_count, crc| BatchHeader {
+            crc,
+            record_count,
+            ..whole
+        };
         assert!(!batches_match(&whole, &other(2, 1)));
-        assert!(batches_match(&other(1, 1), &other(1, 2)), "each cluster writes its own bytes");
-        assert!(batches_match(&whole, &other(0, 2)), "the source has freed the records");
+        assert!(
+            batches_match(&other(1, 1), &other(1, 2)),
+            "each cluster writes its own bytes"
+        );
+        assert!(
+            batches_match(&whole, &other(0, 2)),
+            "the source has freed the records"
+        );
     }
 }

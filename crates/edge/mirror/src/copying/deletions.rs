@@ -34,23 +34,41 @@ pub(super) async fn prepare_append_after_gap(
     worker: &mut PartitionWorker,
 ) -> Result<Result<(), String>, String> {
     // The later comparison cannot read records from tiered storage.
-    let can_check = worker.partition.remote_log().is_none_or(|tiered| tiered.start >= tiered.end);
-    let cursor = if can_check { worker.cursor.as_ref() } else { None };
+    let can_check = worker
+        .partition
+        .remote_log()
+        .is_none_or(|tiered| tiered.start >= tiered.end);
+    let cursor = if can_check {
+        worker.cursor.as_ref()
+    } else {
+        None
+    };
     let Some(connection) = cursor.map(|cursor| cursor.connection.clone()) else {
         return Ok(Err(MISSED_DELETIONS_REASON.to_owned()));
     };
 
     // Compare the open transactions right now. If the gap has swallowed the marker of one, the producer's next marker would wrongly commit or abort it.
-    let LocalLog { start, last_stable, end, .. } = LocalLog::read(worker).await?;
+    let LocalLog {
+        start,
+        last_stable,
+        end,
+        ..
+    } = LocalLog::read(worker).await?;
     let mut comparison = LogComparison::default();
     comparison.skip_to(last_stable.max(start));
     while comparison.next_offset() < end {
-        if compare_next_batches(worker, &connection, &mut comparison, end).await?.is_err() {
+        if compare_next_batches(worker, &connection, &mut comparison, end)
+            .await?
+            .is_err()
+        {
             return Ok(Err(MISSED_DELETIONS_REASON.to_owned()));
         }
     }
 
-    let flags = CopyFlags { needs_deletion_check: true, ..worker.flags() };
+    let flags = CopyFlags {
+        needs_deletion_check: true,
+        ..worker.flags()
+    };
     if flags != worker.flags() {
         worker
             .mirrors
@@ -70,7 +88,9 @@ pub(super) async fn advance_deletion_check(
     rate: Option<u64>,
 ) -> Result<Option<MirrorStep>, String> {
     worker.deletion_check.runs_next = false;
-    let Some(cursor) = &worker.cursor else { return Ok(None) };
+    let Some(cursor) = &worker.cursor else {
+        return Ok(None);
+    };
     let end = cursor.log_end;
     let copied_below = cursor.fetch_offset;
     let leader = Some((cursor.source_node, cursor.source_epoch));
@@ -85,7 +105,13 @@ pub(super) async fn advance_deletion_check(
     let has_expired_records =
         worker.flags().is_initial_copy && worker.source_start > worker.partition.log_start();
     // The expired records have to be trimmed first, which is not allowed right now.
-    if has_expired_records && worker.mirrors.internal_client.replicas.are_deletions_blocked() {
+    if has_expired_records
+        && worker
+            .mirrors
+            .internal_client
+            .replicas
+            .are_deletions_blocked()
+    {
         return Ok(None);
     }
     if has_expired_records {
@@ -130,8 +156,13 @@ async fn trim_expired(worker: &PartitionWorker) -> Result<(), String> {
     }
 
     // Look at the last batch to delete. If its offset is in a gap, this reads the next batch, whose later timestamp only makes the deletion less likely.
-    let newest =
-        read_local_batches(worker, trim_offset - 1, worker.partition.high_watermark(), 0).await?;
+    let newest = read_local_batches(
+        worker,
+        trim_offset - 1,
+        worker.partition.high_watermark(),
+        0,
+    )
+    .await?;
     if !BatchHeader::parse(&newest)
         .is_ok_and(|header| worker.is_explained_by_retention(header.max_timestamp.0))
     {
@@ -145,7 +176,10 @@ async fn trim_expired(worker: &PartitionWorker) -> Result<(), String> {
         .replicas
         .cold_reads
         .run(move || partition.delete_mirrored_records(trim_offset));
-    trimming.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
+    trimming
+        .await
+        .map_err(|error| error.to_string())?
+        .map_err(|error| error.to_string())
 }
 
 /// Reads batches of the local copy from `from` to `end`, up to `bytes_max`. Returns at least one batch if there is any.
@@ -179,42 +213,74 @@ async fn compare_next_batches(
     comparison: &mut LogComparison,
     end: Offset,
 ) -> Result<Result<u64, MayLackDeletion>, String> {
-    let epoch = worker.cursor.as_ref().ok_or("the source's leader has changed")?.source_epoch;
+    let epoch = worker
+        .cursor
+        .as_ref()
+        .ok_or("the source's leader has changed")?
+        .source_epoch;
     let from = comparison.next_offset();
     let fetch_offset = from.max(worker.source_start);
     let positions = [(worker, epoch, fetch_offset)];
     let (mut responses, _) =
         source_clients::send_fetch(connection, &positions, CHECKED_BYTES_MAX, Duration::ZERO)
             .await?;
-    let response = responses.pop().flatten().ok_or("the source leaves the partition out")?;
-    ErrorCode::from_wire(response.error_code).ok().map_err(describe_source_error)?;
+    let response = responses
+        .pop()
+        .flatten()
+        .ok_or("the source leaves the partition out")?;
+    ErrorCode::from_wire(response.error_code)
+        .ok()
+        .map_err(describe_source_error)?;
 
     let source_end = Offset(response.high_watermark);
-    let source_batches =
-        response.records.and_then(|records| records.to_bytes()).unwrap_or_default();
-    let last = batches(&source_batches).tolerating_partial_tail().flatten().last();
+    let source_batches = response
+        .records
+        .and_then(|records| records.to_bytes())
+        .unwrap_or_default();
+    let last = batches(&source_batches)
+        .tolerating_partial_tail()
+        .flatten()
+        .last();
     // The response has all source batches below this offset. It is empty if the source has no more.
-    let covered_end =
-        match last.map(|batch| batch.header.next_offset()).filter(|offset| *offset > from) {
-            Some(covered_end) => covered_end.min(end),
-            None if fetch_offset >= source_end => end,
-            None => return Err(format!("the source has nothing at offset {fetch_offset} now")),
-        };
-    let local_batches =
-        read_local_batches(worker, from, covered_end, CHECKED_BYTES_MAX.unsigned_abs() as usize)
-            .await?;
+    let covered_end = match last
+        .map(|batch| batch.header.next_offset())
+        .filter(|offset| *offset > from)
+    {
+        Some(covered_end) => covered_end.min(end),
+        None if fetch_offset >= source_end => end,
+        None => {
+            return Err(format!(
+                "the source has nothing at offset {fetch_offset} now"
+            ));
+        }
+    };
+    let local_batches = read_local_batches(
+        worker,
+        from,
+        covered_end,
+        CHECKED_BYTES_MAX.unsigned_abs() as usize,
+    )
+    .await?;
 
     // Decompressing batches takes too long for a thread that serves connections.
     let mut owned_comparison = std::mem::take(comparison);
-    let comparing = worker.mirrors.internal_client.replicas.cold_reads.run(move || {
-        let outcome = owned_comparison.compare_batches(
-            &local_batches,
-            &source_batches,
-            covered_end,
-            source_end,
-        );
-        (owned_comparison, outcome.map(|()| source_batches.len() as u64))
-    });
+    let comparing = worker
+        .mirrors
+        .internal_client
+        .replicas
+        .cold_reads
+        .run(move || {
+            let outcome = owned_comparison.compare_batches(
+                &local_batches,
+                &source_batches,
+                covered_end,
+                source_end,
+            );
+            (
+                owned_comparison,
+                outcome.map(|()| source_batches.len() as u64),
+            )
+        });
     let (owned_comparison, outcome) = comparing.await.map_err(|error| error.to_string())?;
     *comparison = owned_comparison;
     Ok(outcome)

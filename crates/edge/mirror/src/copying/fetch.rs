@@ -60,7 +60,10 @@ impl NewBatches {
             next_offset = header.next_offset();
             new_batches.highest_epoch = new_batches.highest_epoch.max(Some(header.leader_epoch));
         }
-        Ok(NewBatches { batches: bytes.slice(start_byte..end_byte), ..new_batches })
+        Ok(NewBatches {
+            batches: bytes.slice(start_byte..end_byte),
+            ..new_batches
+        })
     }
 }
 
@@ -76,10 +79,12 @@ pub(super) async fn fetch_and_append(
 ) -> (Vec<PartitionWorker>, u64) {
     // Those that have waited longest come first, as the response may be full before it reaches the last.
     workers.sort_by_key(|worker| (worker.last_append_at, worker.key()));
-    let Some((mirrors, connection)) = workers
-        .first()
-        .and_then(|first| Some((first.mirrors.clone(), first.cursor.as_ref()?.connection.clone())))
-    else {
+    let Some((mirrors, connection)) = workers.first().and_then(|first| {
+        Some((
+            first.mirrors.clone(),
+            first.cursor.as_ref()?.connection.clone(),
+        ))
+    }) else {
         return (workers, 0);
     };
 
@@ -88,7 +93,10 @@ pub(super) async fn fetch_and_append(
         .unwrap_or(i32::MAX)
         .clamp(FETCH_BYTES_MIN, FETCH_BYTES_MAX);
     let positions = Vec::from_iter(workers.iter().filter_map(|worker| {
-        worker.cursor.as_ref().map(|cursor| (worker, cursor.source_epoch, cursor.fetch_offset))
+        worker
+            .cursor
+            .as_ref()
+            .map(|cursor| (worker, cursor.source_epoch, cursor.fetch_offset))
     }));
 
     let sent_ms = mirrors.internal_client.now_ms();
@@ -98,7 +106,9 @@ pub(super) async fn fetch_and_append(
     let (responses, mut pause) = match fetched {
         Ok(result) => result,
         Err(problem) => {
-            workers.iter_mut().for_each(|worker| worker.fail_since(sent_ms, &problem));
+            workers
+                .iter_mut()
+                .for_each(|worker| worker.fail_since(sent_ms, &problem));
             return (workers, 0);
         }
     };
@@ -112,10 +122,12 @@ pub(super) async fn fetch_and_append(
     }
 
     // The first dead letter of a denied topic must not be readable here before that denial applies to it.
-    let has_records = responses
-        .iter()
-        .flatten()
-        .any(|response| response.records.as_ref().is_some_and(|records| !records.is_empty()));
+    let has_records = responses.iter().flatten().any(|response| {
+        response
+            .records
+            .as_ref()
+            .is_some_and(|records| !records.is_empty())
+    });
     if let Some(mirror) = mirror
         && has_records
         && mirror.choice.acls
@@ -128,7 +140,10 @@ pub(super) async fn fetch_and_append(
 
     for (worker, response) in workers.iter_mut().zip(responses) {
         let Some(response) = response else { continue };
-        bytes += response.records.as_ref().map_or(0, |records| records.len() as u64);
+        bytes += response
+            .records
+            .as_ref()
+            .map_or(0, |records| records.len() as u64);
         match handle_partition_response(worker, response, sent_ms).await {
             Ok(extra_pause) => pause += extra_pause,
             Err(problem) => worker.fail(problem),
@@ -148,7 +163,9 @@ async fn handle_partition_response(
     response: PartitionData,
     sent_ms: i64,
 ) -> Result<Duration, String> {
-    ErrorCode::from_wire(response.error_code).ok().map_err(describe_source_error)?;
+    ErrorCode::from_wire(response.error_code)
+        .ok()
+        .map_err(describe_source_error)?;
     let Some(next_offset) = worker.cursor.as_ref().map(|cursor| cursor.fetch_offset) else {
         return Ok(Duration::ZERO);
     };
@@ -162,7 +179,10 @@ async fn handle_partition_response(
     worker.deletion_check.runs_next = true;
 
     let outcome = match NewBatches::select(
-        &response.records.and_then(|records| records.to_bytes()).unwrap_or_default(),
+        &response
+            .records
+            .and_then(|records| records.to_bytes())
+            .unwrap_or_default(),
         next_offset,
     ) {
         Ok(NewBatches { last: None, .. }) => {
@@ -181,7 +201,11 @@ async fn handle_partition_response(
         Ok(_) if worker.cursor.is_none() => {}
         Ok(_) => {
             worker.record_success();
-            worker.pending_bounds.get_or_insert(SourceBounds { time_ms: sent_ms, start, end });
+            worker.pending_bounds.get_or_insert(SourceBounds {
+                time_ms: sent_ms,
+                start,
+                end,
+            });
             trim_repartition_topic(worker, start).await?;
         }
         Err(ref reason) => worker.record_mismatch(reason.clone()),
@@ -202,16 +226,27 @@ async fn trim_repartition_topic(worker: &mut PartitionWorker, start: Offset) -> 
         return Ok(());
     }
     worker.pending_trim.get_or_insert((start, now + TRIM_DELAY));
-    let are_trims_blocked = worker.mirrors.internal_client.replicas.are_deletions_blocked();
-    let due = worker.pending_trim.take_if(|(_, due_at)| now >= *due_at && !are_trims_blocked);
-    let Some((trim_offset, _)) = due else { return Ok(()) };
+    let are_trims_blocked = worker
+        .mirrors
+        .internal_client
+        .replicas
+        .are_deletions_blocked();
+    let due = worker
+        .pending_trim
+        .take_if(|(_, due_at)| now >= *due_at && !are_trims_blocked);
+    let Some((trim_offset, _)) = due else {
+        return Ok(());
+    };
     let trimming = worker
         .mirrors
         .internal_client
         .replicas
         .cold_reads
         .run(move || partition.delete_mirrored_records(trim_offset));
-    trimming.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
+    trimming
+        .await
+        .map_err(|error| error.to_string())?
+        .map_err(|error| error.to_string())
 }
 
 /// Appends batches from the source to the mirrored partition, unchanged and at the same offsets. Returns the pause that the disk's budget for background work demands.
@@ -225,9 +260,14 @@ async fn append_batches(
     let mirrors = worker.mirrors.clone();
     let partition = worker.partition.clone();
     let epoch = worker.leader_epoch;
-    let behind_ms = mirrors.internal_client.now_ms().saturating_sub(worker.synced_ms());
-    let is_empty =
-        worker.cursor.as_ref().is_some_and(|cursor| cursor.log_end == partition.log_start());
+    let behind_ms = mirrors
+        .internal_client
+        .now_ms()
+        .saturating_sub(worker.synced_ms());
+    let is_empty = worker
+        .cursor
+        .as_ref()
+        .is_some_and(|cursor| cursor.log_end == partition.log_start());
 
     // The gaps that a first copy finds can be older than the mirror.
     let was_in_sync = worker.synced_ms() > 0 && !worker.flags().is_initial_copy;
@@ -246,9 +286,11 @@ async fn append_batches(
         worker.last_empty_ms = mirrors.internal_client.now_ms();
     } else if new_batches.has_gap
         && !worker.can_skip_gaps()
-        && worker.source_delete_retention_ms().is_some_and(|retention_ms| {
-            behind_ms > retention_ms && !is_disabled_for_test("tombstones")
-        })
+        && worker
+            .source_delete_retention_ms()
+            .is_some_and(|retention_ms| {
+                behind_ms > retention_ms && !is_disabled_for_test("tombstones")
+            })
         && let Err(reason) = deletions::prepare_append_after_gap(worker).await?
     {
         return Ok(Err(reason));
@@ -297,7 +339,9 @@ async fn append_batches(
         Err(PartitionAppendError::Log(error))
             if !matches!(error, AppendError::Storage(_)) && worker.is_current() =>
         {
-            return Ok(Err(format!("the source's batches cannot be copied: {error}")));
+            return Ok(Err(format!(
+                "the source's batches cannot be copied: {error}"
+            )));
         }
         Err(rejection) => return Err(rejection.to_string()),
     };
@@ -306,8 +350,10 @@ async fn append_batches(
     worker.partition.count_produced(&info);
     worker.source_idle_since = None;
     worker.last_append_at = now;
-    worker.progress.last_batch_ms =
-        new_batches.last.map(|header| header.max_timestamp.0).filter(|ms| *ms > 0);
+    worker.progress.last_batch_ms = new_batches
+        .last
+        .map(|header| header.max_timestamp.0)
+        .filter(|ms| *ms > 0);
 
     if let Some(cursor) = &mut worker.cursor {
         cursor.required_high_watermark = cursor.log_end;
@@ -346,8 +392,15 @@ mod tests {
             (&new_batches.batches[..], new_batches.has_gap),
             (&[batch(2), batch(6)].concat()[..], true)
         );
-        assert!(!NewBatches::select(&all.slice(..2 * batch(0).len()), Offset(1)).unwrap().has_gap);
-        assert_eq!(NewBatches::select(&all, Offset(8)).unwrap(), NewBatches::default());
+        assert!(
+            !NewBatches::select(&all.slice(..2 * batch(0).len()), Offset(1))
+                .unwrap()
+                .has_gap
+        );
+        assert_eq!(
+            NewBatches::select(&all, Offset(8)).unwrap(),
+            NewBatches::default()
+        );
     }
 
     #[test]
@@ -364,7 +417,10 @@ mod tests {
         .concat();
         for count in [1, 5] {
             let reason = NewBatches::select(&message.repeat(count).into(), Offset(7)).unwrap_err();
-            assert!(reason.contains("format v1") && reason.contains("MirrorMaker 2"), "{reason}");
+            assert!(
+                reason.contains("format v1") && reason.contains("MirrorMaker 2"),
+                "{reason}"
+            );
         }
     }
 

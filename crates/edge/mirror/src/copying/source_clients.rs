@@ -32,15 +32,24 @@ pub(super) async fn send_fetch(
     max_wait: Duration,
 ) -> Result<(Vec<Option<PartitionData>>, Duration), String> {
     let source_topic_id = |worker: &PartitionWorker| {
-        worker.metadata.as_ref().map(|(topic, _)| topic.source_id).unwrap_or_default()
+        worker
+            .metadata
+            .as_ref()
+            .map(|(topic, _)| topic.source_id)
+            .unwrap_or_default()
     };
-    let max_version = connection.version::<FetchRequest>().map_err(|error| error.to_string())?;
+    let max_version = connection
+        .version::<FetchRequest>()
+        .map_err(|error| error.to_string())?;
     if max_version < FETCH_WITH_EPOCH {
         return Err("a mirror needs a source with Kafka 2.2 or later".to_owned());
     }
 
     // Newer versions name topics by id, which a source without topic ids cannot resolve.
-    let version = if positions.iter().any(|(worker, ..)| source_topic_id(worker).is_nil()) {
+    let version = if positions
+        .iter()
+        .any(|(worker, ..)| source_topic_id(worker).is_nil())
+    {
         max_version.min(LAST_VERSION_WITH_TOPIC_NAMES)
     } else {
         max_version
@@ -50,13 +59,15 @@ pub(super) async fn send_fetch(
     });
     let topics = by_topic.map(|topic_positions| {
         let (first, ..) = topic_positions[0];
-        let partitions = topic_positions.iter().map(|(worker, epoch, offset)| FetchPartition {
-            partition: worker.partition.id().index,
-            current_leader_epoch: epoch.0,
-            fetch_offset: offset.0,
-            partition_max_bytes: bytes_max,
-            ..FetchPartition::default()
-        });
+        let partitions = topic_positions
+            .iter()
+            .map(|(worker, epoch, offset)| FetchPartition {
+                partition: worker.partition.id().index,
+                current_leader_epoch: epoch.0,
+                fetch_offset: offset.0,
+                partition_max_bytes: bytes_max,
+                ..FetchPartition::default()
+            });
         FetchTopic {
             topic: (&*first.partition.id().topic).into(),
             topic_id: source_topic_id(first),
@@ -77,7 +88,9 @@ pub(super) async fn send_fetch(
         .send_version(&request, version, RESPONSE_TIMEOUT)
         .await
         .map_err(|error| error.to_string())?;
-    ErrorCode::from_wire(response.error_code).ok().map_err(describe_source_error)?;
+    ErrorCode::from_wire(response.error_code)
+        .ok()
+        .map_err(describe_source_error)?;
 
     let mut responses = std::collections::HashMap::new();
     for topic in response.responses {
@@ -101,7 +114,13 @@ pub(super) async fn send_fetch(
 
     Ok((
         responses.collect(),
-        Duration::from_millis(response.throttle_time_ms.clamp(0, 60_000).unsigned_abs().into()),
+        Duration::from_millis(
+            response
+                .throttle_time_ms
+                .clamp(0, 60_000)
+                .unsigned_abs()
+                .into(),
+        ),
     ))
 }
 

@@ -42,15 +42,22 @@ pub(super) async fn run_slow_action(
         }
         (NextAction::VerifyAgainstSource, Some(clients)) => {
             let began_ms = worker.mirrors.internal_client.now_ms();
-            let verification =
-                timeout(SOURCE_WAIT, compare::verify_against_source(worker, clients, cluster_id))
-                    .await;
+            let verification = timeout(
+                SOURCE_WAIT,
+                compare::verify_against_source(worker, clients, cluster_id),
+            )
+            .await;
             let result = verification.unwrap_or_else(|| {
-                Err(FetchBlocker::Temporary("the source does not answer".to_owned()))
+                Err(FetchBlocker::Temporary(
+                    "the source does not answer".to_owned(),
+                ))
             });
             if result.is_err() {
                 // The cached metadata may be the cause, so load it again next time.
-                clients.source.cluster.invalidate_topic(&worker.partition.id().topic);
+                clients
+                    .source
+                    .cluster
+                    .invalidate_topic(&worker.partition.id().topic);
             }
 
             match result {

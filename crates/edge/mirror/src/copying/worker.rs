@@ -101,8 +101,9 @@ impl PartitionWorker {
         partition: Arc<Partition>,
         previous: Option<PartitionWorker>,
     ) -> PartitionWorker {
-        let (progress, empty_ms) =
-            previous.map(|worker| (worker.progress, worker.last_empty_ms)).unwrap_or_default();
+        let (progress, empty_ms) = previous
+            .map(|worker| (worker.progress, worker.last_empty_ms))
+            .unwrap_or_default();
         let epoch = partition.leader_epoch();
         PartitionWorker {
             mirrors,
@@ -133,7 +134,11 @@ impl PartitionWorker {
 
     pub(super) fn partition_at_epoch(&self) -> PartitionAtEpoch {
         let (topic, partition) = self.key();
-        PartitionAtEpoch { topic, partition, leader_epoch: self.leader_epoch.0 }
+        PartitionAtEpoch {
+            topic,
+            partition,
+            leader_epoch: self.leader_epoch.0,
+        }
     }
 
     pub(super) fn is_current(&self) -> bool {
@@ -148,9 +153,16 @@ impl PartitionWorker {
 
     /// Shows the progress to operators.
     pub(super) fn publish_progress(&self) {
-        let is_verified = self.cursor.as_ref().is_some_and(|cursor| !cursor.connection.is_lost());
+        let is_verified = self
+            .cursor
+            .as_ref()
+            .is_some_and(|cursor| !cursor.connection.is_lost());
         let source_node = self.cursor.as_ref().map(|cursor| cursor.source_node);
-        let progress = Progress { is_verified, source_node, ..self.progress.clone() };
+        let progress = Progress {
+            is_verified,
+            source_node,
+            ..self.progress.clone()
+        };
         self.mirrors.progress.lock().insert(self.key(), progress);
     }
 
@@ -217,7 +229,9 @@ impl PartitionWorker {
 
     /// Whether the copy may leave out what the source has deleted.
     pub(super) fn can_skip_gaps(&self) -> bool {
-        self.metadata.as_ref().is_some_and(|(_, state)| state.phase == MirrorPhase::Skipping)
+        self.metadata
+            .as_ref()
+            .is_some_and(|(_, state)| state.phase == MirrorPhase::Skipping)
             || self.is_repartition_topic()
     }
 
@@ -234,28 +248,40 @@ impl PartitionWorker {
     pub(super) fn is_explained_by_retention(&self, timestamp_ms: i64) -> bool {
         let local_config = self.partition.config();
         let both_delete = local_config.cleanup.delete
-            && self.source_config("cleanup.policy").is_some_and(|policy| policy.contains("delete"));
+            && self
+                .source_config("cleanup.policy")
+                .is_some_and(|policy| policy.contains("delete"));
 
-        let source_limit =
-            |key| self.source_config(key).and_then(|value| value.parse::<u64>().ok());
+        let source_limit = |key| {
+            self.source_config(key)
+                .and_then(|value| value.parse::<u64>().ok())
+        };
         let is_by_size = source_limit("retention.bytes")
             .zip(local_config.retention_bytes)
             .is_some_and(|(source, local)| local <= source);
-        let is_by_age = source_limit("retention.ms").zip(local_config.retention_ms).is_some_and(
-            |(source, local)| {
+        let is_by_age = source_limit("retention.ms")
+            .zip(local_config.retention_ms)
+            .is_some_and(|(source, local)| {
                 let retention_ms = source.max(local);
                 // Allow for the source's clock being ahead by a tenth of the retention.
                 let age_min_ms = retention_ms - (retention_ms / 10).min(CLOCK_SKEW_MS_MAX);
                 timestamp_ms
-                    <= self.mirrors.internal_client.now_ms().saturating_sub_unsigned(age_min_ms)
-            },
-        );
+                    <= self
+                        .mirrors
+                        .internal_client
+                        .now_ms()
+                        .saturating_sub_unsigned(age_min_ms)
+            });
         self.flags().is_initial_copy && both_delete && (is_by_size || is_by_age)
     }
 
     /// The latest time at which the copy is known to have had every tombstone of the source.
     pub(super) fn synced_ms(&self) -> i64 {
-        self.progress.synced_ms.unwrap_or(0).max(self.last_empty_ms).max(self.checkpoint_ms)
+        self.progress
+            .synced_ms
+            .unwrap_or(0)
+            .max(self.last_empty_ms)
+            .max(self.checkpoint_ms)
     }
 
     /// Reloads the partition's mirror state from the metadata image, and updates when the copy was last in sync.
@@ -314,7 +340,9 @@ impl PartitionWorker {
         if now < self.paused_until {
             return NextAction::Wait;
         }
-        let Some((_, state)) = self.metadata.clone() else { return NextAction::Wait };
+        let Some((_, state)) = self.metadata.clone() else {
+            return NextAction::Wait;
+        };
         if let Some(step) = &self.pending_step {
             return NextAction::SubmitStep(step.clone());
         }
@@ -354,24 +382,34 @@ impl PartitionWorker {
         if let Some(reason) = &self.stop_reason {
             return NextAction::SubmitStep(MirrorStep::Stop(reason.clone()));
         }
-        let Some(cursor) = self.cursor.as_ref().filter(|cursor| !cursor.connection.is_lost())
+        let Some(cursor) = self
+            .cursor
+            .as_ref()
+            .filter(|cursor| !cursor.connection.is_lost())
         else {
             return NextAction::VerifyAgainstSource;
         };
 
         let is_overdue = |retention_ms: i64, synced_ms: i64| {
             synced_ms - self.checkpoint_ms
-                >= (retention_ms / 4)
-                    .clamp(*CHECKPOINT_INTERVAL_MS.start(), *CHECKPOINT_INTERVAL_MS.end())
+                >= (retention_ms / 4).clamp(
+                    *CHECKPOINT_INTERVAL_MS.start(),
+                    *CHECKPOINT_INTERVAL_MS.end(),
+                )
         };
         let synced_ms = self.synced_ms();
-        let has_all =
-            self.progress.source_end.is_some_and(|source_end| cursor.fetch_offset.0 >= source_end);
+        let has_all = self
+            .progress
+            .source_end
+            .is_some_and(|source_end| cursor.fetch_offset.0 >= source_end);
         let has_skipped =
             state.phase == MirrorPhase::Skipping && has_all && self.pending_bounds.is_none();
         let has_caught_up = self.progress.synced_ms.is_some();
-        let flags =
-            if state.phase == MirrorPhase::Copying { self.flags() } else { CopyFlags::default() };
+        let flags = if state.phase == MirrorPhase::Copying {
+            self.flags()
+        } else {
+            CopyFlags::default()
+        };
         let is_new = state.phase == MirrorPhase::Copying
             && state.synced_ms == 0
             && cursor.log_end.0 <= state.start;
@@ -392,7 +430,11 @@ impl PartitionWorker {
         match cursor {
             _ if high_watermark < cursor.required_high_watermark => NextAction::AwaitFollowers,
             _ if is_new && !has_caught_up => NextAction::SubmitStep(
-                CopyFlags { is_initial_copy: true, needs_deletion_check: false }.to_step(),
+                CopyFlags {
+                    is_initial_copy: true,
+                    needs_deletion_check: false,
+                }
+                .to_step(),
             ),
             _ if flags.needs_deletion_check
                 && has_all
@@ -411,7 +453,9 @@ impl PartitionWorker {
             }
             _ if stage == MirrorStage::Promoting
                 && high_watermark == cursor.log_end
-                && self.source_idle_since.is_some_and(|since| now >= since + STILL) =>
+                && self
+                    .source_idle_since
+                    .is_some_and(|since| now >= since + STILL) =>
             {
                 NextAction::SubmitStep(MirrorStep::Seal(
                     high_watermark.0,

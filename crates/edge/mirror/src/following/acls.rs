@@ -14,7 +14,10 @@ use super::sync_context::{ErrorAsText, SyncContext, SyncKind};
 use crate::copy_sources;
 
 pub(crate) fn is_mirrored_kind(acl: &Acl) -> bool {
-    matches!(acl.kind, ResourceKind::Topic | ResourceKind::Group | ResourceKind::TransactionalId)
+    matches!(
+        acl.kind,
+        ResourceKind::Topic | ResourceKind::Group | ResourceKind::TransactionalId
+    )
 }
 
 /// Decides which of the source cluster's ACLs the mirror should install. It has installed `current` so far. Returns the ACLs to have, and those that this cluster's policy rejects.
@@ -75,9 +78,14 @@ pub(super) async fn sync_acls(
 
         let guard = &sync.mirrors.internal_client.guard;
         let current = &image.mirror(sync.mirror_name).unwrap_or(sync.mirror).acls;
-        let (desired, rejected) =
-            plan_acls(scope.narrow_to_mirrored(&source_acls), current, image.policy());
-        let removed = current.difference(&desired).map(|acl| format!("remove the rule: {acl}"));
+        let (desired, rejected) = plan_acls(
+            scope.narrow_to_mirrored(&source_acls),
+            current,
+            image.policy(),
+        );
+        let removed = current
+            .difference(&desired)
+            .map(|acl| format!("remove the rule: {acl}"));
         let added = desired
             .iter()
             .filter(|acl| !image.policy().acls().contains(acl))
@@ -101,7 +109,11 @@ pub(super) async fn sync_acls(
                 "none that allows is added, because this cluster refuses the ACL: {denial}"
             ));
         }
-        problems.extend(rejected.iter().map(|acl| format!("this cluster refuses the ACL: {acl}")));
+        problems.extend(
+            rejected
+                .iter()
+                .map(|acl| format!("this cluster refuses the ACL: {acl}")),
+        );
         Ok(problems)
     };
     copying.await.map_err(|error: String| format!("the ACLs are not copied: {error}; 'walser mirror set --acls=false' goes on without them"))
@@ -118,10 +130,15 @@ mod tests {
         let [kept, revoked, new] = ["kept", "revoked", "new"]
             .map(|name| Acl::allowing("User:a", Action::Read, Resource::topic(name)));
         let own = BTreeSet::from([kept.clone(), revoked]);
-        for (allows, expected) in
-            [(true, vec![kept.clone(), new.clone()]), (false, vec![kept.clone()])]
-        {
-            let bad = Acl { host: "app.example.com".to_owned(), allows, ..new.clone() };
+        for (allows, expected) in [
+            (true, vec![kept.clone(), new.clone()]),
+            (false, vec![kept.clone()]),
+        ] {
+            let bad = Acl {
+                host: "app.example.com".to_owned(),
+                allows,
+                ..new.clone()
+            };
             let theirs = BTreeSet::from([kept.clone(), new.clone(), bad.clone()]);
             assert_eq!(
                 plan_acls(theirs, &own, &Policy::default()),

@@ -29,11 +29,19 @@ pub struct Check {
 
 impl Check {
     fn warning(kind: &str, text: String) -> Check {
-        Check { kind: kind.to_owned(), is_warning: true, text }
+        Check {
+            kind: kind.to_owned(),
+            is_warning: true,
+            text,
+        }
     }
 
     fn info(kind: &str, text: String) -> Check {
-        Check { kind: kind.to_owned(), is_warning: false, text }
+        Check {
+            kind: kind.to_owned(),
+            is_warning: false,
+            text,
+        }
     }
 }
 
@@ -50,7 +58,11 @@ pub(crate) async fn build_checklist(
     let comparing = async {
         let source = mirrors.connect_source(&mirror.source).await?;
         source.ensure_cluster_id(&mirror.cluster_id)?;
-        let local = mirrors.local_clients.connect().await.map_err(|error| error.message)?;
+        let local = mirrors
+            .local_clients
+            .connect()
+            .await
+            .map_err(|error| error.message)?;
         compare_clusters(&SyncContext {
             mirrors,
             mirror_name: name,
@@ -62,8 +74,9 @@ pub(crate) async fn build_checklist(
         .err_to_string()
     };
     let outcome = timeout(CHECKLIST_WAIT, comparing).await;
-    let mut checks =
-        outcome.unwrap_or_else(|| Err("it takes too long".to_owned())).unwrap_or_else(|reason| {
+    let mut checks = outcome
+        .unwrap_or_else(|| Err("it takes too long".to_owned()))
+        .unwrap_or_else(|reason| {
             let no_groups_hint = if mirror.choice.groups.is_empty() {
                 "the mirror copies no group, and "
             } else {
@@ -87,7 +100,11 @@ pub(crate) async fn build_checklist(
 
 /// The checklist entry that lists what a mirror with these options never copies.
 fn never_copied_check(choice: &Choice) -> Check {
-    let acls = if choice.acls { "ACLs on the cluster" } else { "ACLs" };
+    let acls = if choice.acls {
+        "ACLs on the cluster"
+    } else {
+        "ACLs"
+    };
     let schemas = if choice.schemas { "" } else { "schemas, " };
     let text = format!(
         "these are not copied: users, {acls}, {schemas}quotas, the settings of groups and transactional ids; \
@@ -111,7 +128,9 @@ async fn compare_clusters(sync: &SyncContext<'_>) -> Result<Vec<Check>, ClientEr
     let mut checks = check_deleted_records(sync, &partitions).await;
     checks.extend(check_groups(sync, &partitions).await?);
     for topic in sync.source.cluster.topics().await? {
-        let is_copied = image.topic(&topic.name).is_some_and(|local| local.mirror.is_some());
+        let is_copied = image
+            .topic(&topic.name)
+            .is_some_and(|local| local.mirror.is_some());
         if !is_copied && !topic.is_internal && !topic.name.starts_with("__") {
             checks.push(Check::info(
                 "topic_left_out",
@@ -121,7 +140,12 @@ async fn compare_clusters(sync: &SyncContext<'_>) -> Result<Vec<Check>, ClientEr
     }
 
     // Describing ACLs needs the same permission as listing all groups, so its error shows whether the list was complete.
-    let error_code = sync.source_admin().list_acls().await.err().and_then(|error| error.code());
+    let error_code = sync
+        .source_admin()
+        .list_acls()
+        .await
+        .err()
+        .and_then(|error| error.code());
     if error_code == Some(ErrorCode::ClusterAuthorizationFailed) {
         let text = "the source lists only the groups that the mirror's user may describe; \
                     grant that user describe on the cluster to see all";
@@ -136,7 +160,12 @@ async fn check_deleted_records(
     partitions: &[TopicPartition],
 ) -> Vec<Check> {
     let list_offsets = |cluster, spec| {
-        list_offsets_once(cluster, partitions.iter().cloned(), spec, Isolation::ReadUncommitted)
+        list_offsets_once(
+            cluster,
+            partitions.iter().cloned(),
+            spec,
+            Isolation::ReadUncommitted,
+        )
     };
     let source_starts = list_offsets(&sync.source.cluster, OffsetSpec::Earliest).await;
     let local_starts = list_offsets(&sync.local_cluster, OffsetSpec::Earliest).await;
@@ -176,7 +205,10 @@ async fn check_groups(
 ) -> Result<Vec<Check>, ClientError> {
     let checker = GroupChecker {
         sync,
-        topics: partitions.iter().map(|partition| partition.topic.clone()).collect(),
+        topics: partitions
+            .iter()
+            .map(|partition| partition.topic.clone())
+            .collect(),
         source_ends: list_offsets_once(
             &sync.source.cluster,
             partitions.iter().cloned(),
@@ -195,7 +227,9 @@ async fn check_groups(
 
     let mut checks = Vec::new();
     let outcomes = run_concurrently(Vec::from_iter(
-        source_groups.iter().map(|group| checker.check_source_group(group)),
+        source_groups
+            .iter()
+            .map(|group| checker.check_source_group(group)),
     ))
     .await;
     for (group, outcome) in source_groups.iter().zip(outcomes) {
@@ -204,12 +238,11 @@ async fn check_groups(
         );
     }
 
-    let outcomes = run_concurrently(Vec::from_iter(
-        local_only_groups
-            .iter()
-            .map(|group| checker.mirrored_offsets(Admin::new(&sync.local_cluster), group)),
-    ))
-    .await;
+    let outcomes =
+        run_concurrently(Vec::from_iter(local_only_groups.iter().map(|group| {
+            checker.mirrored_offsets(Admin::new(&sync.local_cluster), group)
+        })))
+        .await;
     for (group, positions) in local_only_groups.iter().zip(outcomes) {
         if !positions?.is_empty() {
             checks.push(local_only_group_check(&group.id));
@@ -227,7 +260,10 @@ fn unreadable_group_check(group: &str, error: &ClientError) -> Check {
                 "the group {group} is not copied, because the mirror's user may not describe it"
             ),
         ),
-        _ => Check::warning("unknown", format!("the group {group} cannot be checked: {error}")),
+        _ => Check::warning(
+            "unknown",
+            format!("the group {group} cannot be checked: {error}"),
+        ),
     }
 }
 
@@ -249,15 +285,20 @@ impl GroupChecker<'_> {
         let copied = committed
             .into_iter()
             .filter(|committed| self.topics.contains(&committed.topic_partition.topic));
-        Ok(copied.map(|committed| (committed.topic_partition, committed.offset)).collect())
+        Ok(copied
+            .map(|committed| (committed.topic_partition, committed.offset))
+            .collect())
     }
 
     /// Checks one group of the source before a promotion: whether it still has members there, and whether its offsets are missing or behind in this cluster.
     async fn check_source_group(&self, group: &GroupListing) -> Result<Vec<Check>, ClientError> {
         let id = &group.id;
-        let source_offsets = self.mirrored_offsets(self.sync.source_admin(), group).await?;
-        let local_offsets =
-            self.mirrored_offsets(Admin::new(&self.sync.local_cluster), group).await?;
+        let source_offsets = self
+            .mirrored_offsets(self.sync.source_admin(), group)
+            .await?;
+        let local_offsets = self
+            .mirrored_offsets(Admin::new(&self.sync.local_cluster), group)
+            .await?;
         let mut checks = Vec::new();
 
         if self.is_active(group, &source_offsets).await? {
@@ -272,18 +313,27 @@ impl GroupChecker<'_> {
                 checks.push(local_only_group_check(id));
             }
         } else if source_offsets.iter().any(|(partition, offset)| {
-            local_offsets.get(partition).is_none_or(|local| local < offset)
+            local_offsets
+                .get(partition)
+                .is_none_or(|local| local < offset)
         }) {
             let lag = |(partition, offset): (_, &Offset)| {
-                self.source_ends.get(partition).map_or(0, |end| (*end - *offset).max(0))
+                self.source_ends
+                    .get(partition)
+                    .map_or(0, |end| (*end - *offset).max(0))
             };
             let effect = if local_offsets.is_empty() {
-                format!("may skip its backlog of {}", source_offsets.iter().map(lag).sum::<i64>())
+                format!(
+                    "may skip its backlog of {}",
+                    source_offsets.iter().map(lag).sum::<i64>()
+                )
             } else {
                 "has other offsets here".to_owned()
             };
-            let text =
-                format!("the group {id} is not copied, and {effect}; {}", self.how_to_include(id));
+            let text = format!(
+                "the group {id} is not copied, and {effect}; {}",
+                self.how_to_include(id)
+            );
             checks.push(Check::warning("group_not_copied", text));
         }
         Ok(checks)
@@ -298,7 +348,10 @@ impl GroupChecker<'_> {
 
         let pattern_list = Vec::from_iter(present.iter().map(String::as_str).chain([id])).join(",");
         let quoted = pattern_list.replace('\'', r"'\''");
-        format!("first run: walser mirror set {} --groups '{quoted}'", self.sync.mirror_name)
+        format!(
+            "first run: walser mirror set {} --groups '{quoted}'",
+            self.sync.mirror_name
+        )
     }
 
     /// Whether a group has members at the source that read the mirror's topics. `source_offsets` are its offsets in those topics.
@@ -307,7 +360,11 @@ impl GroupChecker<'_> {
         group: &GroupListing,
         source_offsets: &Offsets,
     ) -> Result<bool, ClientError> {
-        if group.state.as_ref().is_some_and(|state| state.eq_ignore_ascii_case("empty")) {
+        if group
+            .state
+            .as_ref()
+            .is_some_and(|state| state.eq_ignore_ascii_case("empty"))
+        {
             return Ok(false);
         }
 

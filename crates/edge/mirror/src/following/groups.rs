@@ -54,36 +54,60 @@ pub(super) async fn sync_group_offsets(
     kind: SyncKind,
 ) -> GroupsOutcome {
     if sync.mirror.choice.groups.is_empty() {
-        return GroupsOutcome { problems: Vec::new(), is_complete: true };
+        return GroupsOutcome {
+            problems: Vec::new(),
+            is_complete: true,
+        };
     }
     // Forget what was copied now and then, so that all offsets are committed again and do not expire.
-    if cache.recommit_at.as_ref().is_none_or(|deadline| deadline.has_passed()) {
+    if cache
+        .recommit_at
+        .as_ref()
+        .is_none_or(|deadline| deadline.has_passed())
+    {
         cache.copied = BTreeMap::new();
         cache.recommit_at = Some(Deadline::after(RECOMMIT_INTERVAL));
     }
 
-    let listed = match sync.source_admin().list_groups_on_brokers(kind == SyncKind::Final).await {
+    let listed = match sync
+        .source_admin()
+        .list_groups_on_brokers(kind == SyncKind::Final)
+        .await
+    {
         Ok(listed) => listed,
         Err(error) => {
-            return GroupsOutcome { problems: vec![error.to_string()], is_complete: false };
+            return GroupsOutcome {
+                problems: vec![error.to_string()],
+                is_complete: false,
+            };
         }
     };
-    let selected =
-        listed.into_iter().filter(|group| patterns::selects_group(&sync.mirror.choice, &group.id));
-    let mut groups = BTreeSet::from_iter(
-        selected.map(|group| GroupKey { id: group.id.clone(), is_share: group.is_share() }),
-    );
+    let selected = listed
+        .into_iter()
+        .filter(|group| patterns::selects_group(&sync.mirror.choice, &group.id));
+    let mut groups = BTreeSet::from_iter(selected.map(|group| GroupKey {
+        id: group.id.clone(),
+        is_share: group.is_share(),
+    }));
 
     // A list lacks the groups of a coordinator that has just died.
-    cache.at_source.retain(|group, _| patterns::selects_group(&sync.mirror.choice, &group.id));
+    cache
+        .at_source
+        .retain(|group, _| patterns::selects_group(&sync.mirror.choice, &group.id));
     groups.extend(cache.at_source.keys().cloned());
-    let reads = groups.iter().map(|group| read_group_offsets(sync.source_admin(), group, kind));
+    let reads = groups
+        .iter()
+        .map(|group| read_group_offsets(sync.source_admin(), group, kind));
     let source_results = run_concurrently(Vec::from_iter(reads)).await;
     for (group, source_offsets) in groups.iter().zip(&source_results) {
         match source_offsets {
             Ok(source_offsets) if source_offsets.is_empty() => drop(cache.at_source.remove(group)),
             Ok(source_offsets) => {
-                drop(cache.at_source.insert(group.clone(), source_offsets.clone()));
+                drop(
+                    cache
+                        .at_source
+                        .insert(group.clone(), source_offsets.clone()),
+                );
             }
             Err(_) => {}
         }
@@ -91,14 +115,21 @@ pub(super) async fn sync_group_offsets(
 
     let image = sync.image();
     // Until its leader has compared the logs, the offsets of a partition may be those of other records.
-    let verified = sync.mirrors.verified_partitions(&image, sync.mirror_name).await;
+    let verified = sync
+        .mirrors
+        .verified_partitions(&image, sync.mirror_name)
+        .await;
     let is_copied = |partition: &TopicPartition| {
         let topic = image.topic(&partition.topic).filter(|topic| {
-            topic.mirror.as_ref().is_some_and(|mirrored| mirrored.mirror == sync.mirror_name)
+            topic
+                .mirror
+                .as_ref()
+                .is_some_and(|mirrored| mirrored.mirror == sync.mirror_name)
         });
         topic.is_some_and(|topic| {
-            let mirror_state =
-                topic.partition(partition.partition).and_then(|image| image.mirror.as_ref());
+            let mirror_state = topic
+                .partition(partition.partition)
+                .and_then(|image| image.mirror.as_ref());
             verified.contains(&(topic.id, partition.partition))
                 || mirror_state.is_some_and(|state| matches!(state.phase, MirrorPhase::Sealed(_)))
         })
@@ -120,8 +151,10 @@ pub(super) async fn sync_group_offsets(
     )
     .await;
 
-    let mut outcome =
-        GroupsOutcome { problems: Vec::new(), is_complete: ends.len() == partitions.len() };
+    let mut outcome = GroupsOutcome {
+        problems: Vec::new(),
+        is_complete: ends.len() == partitions.len(),
+    };
     let copying = groups.iter().zip(source_results).map(|(group, source_offsets)| {
         let local_admin = Admin::new(&sync.local_cluster);
         let ends = &ends;
@@ -129,7 +162,10 @@ pub(super) async fn sync_group_offsets(
         async move { copy_offsets(local_admin, group, source_offsets?, ends, last_copied).await }
     });
 
-    for (group, copied) in groups.iter().zip(run_concurrently(Vec::from_iter(copying)).await) {
+    for (group, copied) in groups
+        .iter()
+        .zip(run_concurrently(Vec::from_iter(copying)).await)
+    {
         match copied {
             Ok((capped, local_offsets)) => {
                 // `capped` omits a partition that has not responded here, although the source has its offset.
@@ -207,15 +243,20 @@ async fn read_group_offsets(
     kind: SyncKind,
 ) -> Result<Vec<CommittedOffset>, ClientError> {
     match (is_share, kind) {
-        (false, SyncKind::Final) => {
-            admin.stable_group_offsets(id).await.or_else(empty_if_group_missing)
-        }
+        (false, SyncKind::Final) => admin
+            .stable_group_offsets(id)
+            .await
+            .or_else(empty_if_group_missing),
         _ => fetch_group_offsets(&admin, id, *is_share).await,
     }
 }
 
 fn empty_if_group_missing(error: ClientError) -> Result<Vec<CommittedOffset>, ClientError> {
-    if error.code() == Some(ErrorCode::GroupIdNotFound) { Ok(Vec::new()) } else { Err(error) }
+    if error.code() == Some(ErrorCode::GroupIdNotFound) {
+        Ok(Vec::new())
+    } else {
+        Err(error)
+    }
 }
 
 /// Fetches the committed offsets of a group, or the start offsets of a share group. A missing group has none.
@@ -225,7 +266,10 @@ pub async fn fetch_group_offsets(
     is_share: bool,
 ) -> Result<Vec<CommittedOffset>, ClientError> {
     if !is_share {
-        return admin.group_offsets(id, None).await.or_else(empty_if_group_missing);
+        return admin
+            .group_offsets(id, None)
+            .await
+            .or_else(empty_if_group_missing);
     }
 
     let as_offset = |share: ShareOffset| CommittedOffset {
@@ -252,7 +296,9 @@ pub async fn set_group_offsets(
         _ if offsets.is_empty() => Ok(()),
         true => {
             let starts = Vec::from_iter(
-                offsets.into_iter().map(|committed| (committed.topic_partition, committed.offset)),
+                offsets
+                    .into_iter()
+                    .map(|committed| (committed.topic_partition, committed.offset)),
             );
             admin.set_share_offsets(id, &starts).await
         }
@@ -278,7 +324,10 @@ async fn copy_offsets(
         };
         Some((
             committed.topic_partition.clone(),
-            CommittedOffset { offset: committed.offset.min(end), ..committed },
+            CommittedOffset {
+                offset: committed.offset.min(end),
+                ..committed
+            },
         ))
     });
     let capped_offsets = Offsets::from_iter(capped);
@@ -286,14 +335,19 @@ async fn copy_offsets(
     // Read the local offsets too: a failover test may have moved the group here, and its real members would then skip records.
     let local_offsets = read_group_offsets(local_admin.clone(), group, SyncKind::Periodic).await?;
     let local_offsets = HashMap::<_, _>::from_iter(
-        local_offsets.into_iter().map(|committed| (committed.topic_partition, committed.offset)),
+        local_offsets
+            .into_iter()
+            .map(|committed| (committed.topic_partition, committed.offset)),
     );
     let is_unchanged = |committed: &CommittedOffset| {
         last_copied.and_then(|offsets| offsets.get(&committed.topic_partition)) == Some(committed)
             && local_offsets.get(&committed.topic_partition) == Some(&committed.offset)
     };
     let changed = Vec::from_iter(
-        capped_offsets.values().filter(|committed| !is_unchanged(committed)).cloned(),
+        capped_offsets
+            .values()
+            .filter(|committed| !is_unchanged(committed))
+            .cloned(),
     );
     let GroupKey { id, is_share } = group;
     set_group_offsets(&local_admin, id, *is_share, changed).await?;

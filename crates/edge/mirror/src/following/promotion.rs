@@ -23,12 +23,16 @@ type SealedPartition = (TopicPartition, PartitionAtEpoch, Seal);
 /// The partitions of the mirror `name` that have stopped copying for a promotion, which makes them writable. Each has its seal, which records the local and the source's end offset at that moment.
 fn sealed_partitions(image: &Image, name: &str) -> Vec<SealedPartition> {
     let partitions = image.topics_of_mirror(name).flat_map(|topic| {
-        topic.mirrored_partitions().filter_map(|(id, state)| match state.phase {
-            MirrorPhase::Sealed(seal) | MirrorPhase::Open(seal) => {
-                Some((TopicPartition::new(topic.name.clone(), id.partition), id, seal))
-            }
-            _ => None,
-        })
+        topic
+            .mirrored_partitions()
+            .filter_map(|(id, state)| match state.phase {
+                MirrorPhase::Sealed(seal) | MirrorPhase::Open(seal) => Some((
+                    TopicPartition::new(topic.name.clone(), id.partition),
+                    id,
+                    seal,
+                )),
+                _ => None,
+            })
     });
     partitions.collect()
 }
@@ -54,7 +58,10 @@ pub(super) async fn final_sync_and_release(
     }
 
     let releasing = async {
-        settings::sync_topic_configs(sync).await.into_iter().try_for_each(Err)?;
+        settings::sync_topic_configs(sync)
+            .await
+            .into_iter()
+            .try_for_each(Err)?;
         acls::sync_acls(sync, SyncKind::Final).await?;
         schemas::sync_schemas(sync).await?;
         // Check the source's ends last, so that no copied group offset points past the copied records.
@@ -65,7 +72,10 @@ pub(super) async fn final_sync_and_release(
             run_concurrently(Vec::from_iter(sealed.iter().map(|(partition, _, seal)| {
                 ensure_no_unreplicated_records(sync, partition, *seal)
             })));
-        tail_checks.await.into_iter().collect::<Result<(), String>>()?;
+        tail_checks
+            .await
+            .into_iter()
+            .collect::<Result<(), String>>()?;
         sync.submit_change(MirrorChange::OpenForWrites(Vec::from_iter(
             sealed.iter().map(|(_, id, _)| *id),
         )))
@@ -76,7 +86,9 @@ pub(super) async fn final_sync_and_release(
 
 /// Unseals the partitions that have new records at the source, so that a waiting promotion keeps copying.
 pub(super) async fn resume_outdated_partitions(sync: &SyncContext<'_>) -> Result<(), String> {
-    unseal_outdated(sync, &sealed_partitions(&sync.image(), sync.mirror_name)).await.map(drop)
+    unseal_outdated(sync, &sealed_partitions(&sync.image(), sync.mirror_name))
+        .await
+        .map(drop)
 }
 
 /// During a promotion, partitions stop copying (are sealed) once they have all records. This lets those copy again whose end offset at the source has changed since, or is unknown. Returns whether there were any.
@@ -86,15 +98,23 @@ async fn unseal_outdated(
 ) -> Result<bool, String> {
     let ends = source_ends(sync, sealed).await;
     let is_outdated = |(partition, _, seal): &&SealedPartition| {
-        ends.get(partition).is_none_or(|end| end.0 != seal.source_end)
+        ends.get(partition)
+            .is_none_or(|end| end.0 != seal.source_end)
     };
     let steps = Vec::from_iter(
-        sealed.iter().filter(is_outdated).map(|(_, id, _)| (*id, MirrorStep::Unseal)),
+        sealed
+            .iter()
+            .filter(is_outdated)
+            .map(|(_, id, _)| (*id, MirrorStep::Unseal)),
     );
     if steps.is_empty() {
         return Ok(false);
     }
-    sync.mirrors.submit_steps(steps).await.map(|()| true).map_err(|error| error.message)
+    sync.mirrors
+        .submit_steps(steps)
+        .await
+        .map(|()| true)
+        .map_err(|error| error.message)
 }
 
 /// Asks the source cluster for the high watermark of each partition that has stopped copying for a promotion. Leaves out those that do not respond.
@@ -121,9 +141,13 @@ async fn ensure_no_unreplicated_records(
     seal: Seal,
 ) -> Result<(), String> {
     let cluster = &sync.source.cluster;
-    let topic = cluster.topic(&topic_partition.topic).await.err_to_string()?;
-    let epoch =
-        topic.partition(topic_partition.partition).and_then(|partition| partition.leader_epoch);
+    let topic = cluster
+        .topic(&topic_partition.topic)
+        .await
+        .err_to_string()?;
+    let epoch = topic
+        .partition(topic_partition.partition)
+        .and_then(|partition| partition.leader_epoch);
     let epoch = epoch.ok_or_else(|| format!("{topic_partition} has no leader at the source"))?;
     match cluster
         .end_offset_for_epoch(&topic_partition.topic, topic_partition.partition, epoch)
@@ -146,12 +170,21 @@ pub(super) async fn finish_promotion(
 ) -> Result<(), String> {
     if mirror.choice.schemas {
         schemas::unlock_subjects(
-            mirrors.local_clients.connect().await.map_err(|error| error.message)?,
+            mirrors
+                .local_clients
+                .connect()
+                .await
+                .map_err(|error| error.message)?,
         )
         .await
         .err_to_string()?;
     }
-    if mirrors.node().image().mirrored_partitions(name).any(|(_, state)| state.is_read_only()) {
+    if mirrors
+        .node()
+        .image()
+        .mirrored_partitions(name)
+        .any(|(_, state)| state.is_read_only())
+    {
         return Ok(());
     }
     mirrors
@@ -177,7 +210,9 @@ async fn ends_after_copy_back(sync: &SyncContext<'_>) -> HashMap<TopicPartition,
 
 /// Describes the records that the source cluster has received after the mirror was promoted, and that were therefore never copied. One line for each partition.
 pub(super) async fn describe_late_records(sync: &SyncContext<'_>) -> Vec<String> {
-    let Ok(topics) = sync.source.cluster.topics().await else { return Vec::new() };
+    let Ok(topics) = sync.source.cluster.topics().await else {
+        return Vec::new();
+    };
     let source_epochs = HashMap::<_, _>::from_iter(topics.iter().flat_map(|topic| {
         topic
             .partitions

@@ -33,8 +33,9 @@ pub(super) async fn sync_revoked_keys(
         return Ok(not_revoked);
     }
 
-    let response =
-        connection.send_node_request(CertificateRequest::ListRevoked.encode(), SOURCE_WAIT).await;
+    let response = connection
+        .send_node_request(CertificateRequest::ListRevoked.encode(), SOURCE_WAIT)
+        .await;
     let source_keys: BTreeMap<String, String> =
         match admin::decode_response(&response.err_to_string()?) {
             Err(error) if error.is(gateway::Kind::Unsupported) => return Ok(not_revoked),
@@ -52,33 +53,39 @@ pub(super) async fn sync_revoked_keys(
         }
 
         if let Some(reason) = unknown_keys_reason(&in_use).or_else(|| list_full_reason(&policy)) {
-            not_revoked
-                .postponed
-                .push(format!("this cluster copies no more revoked keys: {reason}"));
+            not_revoked.postponed.push(format!(
+                "this cluster copies no more revoked keys: {reason}"
+            ));
             break;
         }
         if let Some(reason) = in_use.reason_to_postpone(&id, &subject) {
-            not_revoked
-                .postponed
-                .push(format!("this cluster does not revoke the key {id} yet: {reason}"));
+            not_revoked.postponed.push(format!(
+                "this cluster does not revoke the key {id} yet: {reason}"
+            ));
             continue;
         }
 
         // The check comes first, so that a rejection does not go to the audit log in every sync.
-        let revocation = PolicyChange::RevokeKey { id: id.clone(), subject: subject.clone() };
+        let revocation = PolicyChange::RevokeKey {
+            id: id.clone(),
+            subject: subject.clone(),
+        };
         let rejection = if let Some(objection) = guard.reason_not_to_revoke(&id) {
             Some(objection.to_owned())
         } else if let Err(invalid) = policy.check(&revocation) {
             Some(invalid.to_string())
         } else {
-            let outcome =
-                mirrors.accounts.revoke_key(&caller, id.clone(), subject).await.err_to_string()?;
+            let outcome = mirrors
+                .accounts
+                .revoke_key(&caller, id.clone(), subject)
+                .await
+                .err_to_string()?;
             outcome.err_to_string().err()
         };
         if let Some(reason) = rejection {
-            not_revoked
-                .rejected
-                .push(format!("this cluster does not revoke the key {id}: {reason}"));
+            not_revoked.rejected.push(format!(
+                "this cluster does not revoke the key {id}: {reason}"
+            ));
         }
     }
     Ok(not_revoked)
@@ -86,7 +93,9 @@ pub(super) async fn sync_revoked_keys(
 
 /// Returns the reason why the keys of the live nodes are not all known.
 fn unknown_keys_reason(in_use: &KeysInUse) -> Option<String> {
-    in_use.unresponsive_node().map(|node| format!("node {node} does not report which keys it uses"))
+    in_use
+        .unresponsive_node()
+        .map(|node| format!("node {node} does not report which keys it uses"))
 }
 
 /// Returns the reason why the list of revoked keys takes no further copy.

@@ -36,10 +36,18 @@ pub(super) async fn sync_schemas(sync: &SyncContext<'_>) -> Result<(), String> {
             if plan.rejected_subjects.is_empty() {
                 break plan;
             }
-            let ImportPlan { rejected_subjects: rejected, problems: new_problems, .. } = plan;
+            let ImportPlan {
+                rejected_subjects: rejected,
+                problems: new_problems,
+                ..
+            } = plan;
             problems.extend(new_problems);
-            contents.configs.retain(|subject, _| !rejected.contains(subject));
-            contents.versions.retain(|(subject, _), _| !rejected.contains(subject));
+            contents
+                .configs
+                .retain(|subject, _| !rejected.contains(subject));
+            contents
+                .versions
+                .retain(|(subject, _), _| !rejected.contains(subject));
         };
         if !plan.steps.is_empty() || !problems.is_empty() {
             // Keep ids free for the schemas that the source registers next.
@@ -52,7 +60,11 @@ pub(super) async fn sync_schemas(sync: &SyncContext<'_>) -> Result<(), String> {
 
         let mut locked = plan.unfinished.clone();
         import::execute_plan(&plan, &local_registry, &mut locked).await?;
-        for subject in contents.configs.keys().filter(|subject| !locked.contains(*subject)) {
+        for subject in contents
+            .configs
+            .keys()
+            .filter(|subject| !locked.contains(*subject))
+        {
             local_registry
                 .get::<IgnoredAny>(RegistryCall::SetMode {
                     subject: Some(subject.clone()),
@@ -62,7 +74,10 @@ pub(super) async fn sync_schemas(sync: &SyncContext<'_>) -> Result<(), String> {
                 .await?;
         }
         problems.first().map_or(Ok(()), |problem| {
-            Err(RegistryClientError::new(RegistryFailureKind::Failed, problem))
+            Err(RegistryClientError::new(
+                RegistryFailureKind::Failed,
+                problem,
+            ))
         })
     };
 
@@ -88,7 +103,9 @@ pub(crate) async fn unlock_subjects(local_cluster: Cluster) -> Result<(), Regist
     {
         if registry.explicit_mode(Some(&subject)).await? == Some(Mode::Import) {
             registry
-                .find::<IgnoredAny>(RegistryCall::DeleteMode { subject: Some(subject) })
+                .find::<IgnoredAny>(RegistryCall::DeleteMode {
+                    subject: Some(subject),
+                })
                 .await?;
         }
     }

@@ -27,7 +27,12 @@ impl<'a> AclScope<'a> {
         let mirrors = image.mirrors().map(|(_, other)| other).chain([mirror]);
         let same_source = mirrors.filter(|other| other.cluster_id == mirror.cluster_id);
         let choices = same_source.map(|other| &other.choice).collect();
-        AclScope { image, mqtt, choices, topics: MirrorScope::new(image, &mirror.cluster_id) }
+        AclScope {
+            image,
+            mqtt,
+            choices,
+            topics: MirrorScope::new(image, &mirror.cluster_id),
+        }
     }
 
     /// Adds a topic that the source has, so that its denials are in force before its copy exists.
@@ -50,7 +55,8 @@ impl<'a> AclScope<'a> {
 
     /// Narrows the source's ACLs, so that none allows access to what this cluster does not mirror from that source.
     pub(crate) fn narrow_to_mirrored(&self, acls: &BTreeSet<Acl>) -> BTreeSet<Acl> {
-        self.topics.narrow_acls(acls, |acl| acl.allows && !self.covers_only_mirrored(acl))
+        self.topics
+            .narrow_acls(acls, |acl| acl.allows && !self.covers_only_mirrored(acl))
     }
 
     /// Whether everything that an allow ACL on topics could grant access to, now or later, is mirrored from the source cluster. If not, copying it would open this cluster's own data.
@@ -59,13 +65,19 @@ impl<'a> AclScope<'a> {
     fn covers_only_mirrored(&self, acl: &Acl) -> bool {
         let name = acl.name.as_str();
         let is_standby = self.choices.iter().any(|choice| {
-            choice.topics.iter().any(|pattern| matches!(pattern.as_str(), "*" | ".*"))
+            choice
+                .topics
+                .iter()
+                .any(|pattern| matches!(pattern.as_str(), "*" | ".*"))
         });
         let is_local = |topic: &str| self.topics.local.contains(topic);
 
         if let Some(mqtt_filter) = acl.mqtt_filter() {
             // A filter with wildcards also reaches the topics of narrower mappings.
-            let literal_prefix = mqtt_filter.split(['+', '#', '%']).next().unwrap_or_default();
+            let literal_prefix = mqtt_filter
+                .split(['+', '#', '%'])
+                .next()
+                .unwrap_or_default();
             let narrower = self
                 .mqtt
                 .mapping_rules()
@@ -74,16 +86,30 @@ impl<'a> AclScope<'a> {
             mappings.all(|mapping| self.is_topic_mirrored(&mapping.topic))
         } else if acl.nats_filter().is_some() {
             let services = self.image.services();
-            is_standby && !services.iter().any(|(pattern, _)| is_local(services.topic_of(pattern)))
+            is_standby
+                && !services
+                    .iter()
+                    .any(|(pattern, _)| is_local(services.topic_of(pattern)))
         } else if acl.amqp_pattern().is_some() || Resource::topic(name).amqp_exchange().is_some() {
-            let is_local_queue =
-                |topic| self.image.topic_by_id(topic).is_some_and(|topic| is_local(&topic.name));
-            is_standby && !self.image.topology().queues().any(|queue| is_local_queue(queue.topic))
+            let is_local_queue = |topic| {
+                self.image
+                    .topic_by_id(topic)
+                    .is_some_and(|topic| is_local(&topic.name))
+            };
+            is_standby
+                && !self
+                    .image
+                    .topology()
+                    .queues()
+                    .any(|queue| is_local_queue(queue.topic))
         } else if name.starts_with(SCHEMA_ACL_PREFIX) {
             is_standby || self.choices.iter().any(|choice| choice.schemas)
         } else if let Some(topic) = name.strip_prefix(COPIES_ACL_PREFIX) {
             // This ACL lets a user read the copied records in `topic`, such as dead letters, so that topic has to be mirrored.
-            self.pattern_is_mirrored(&Acl { name: topic.to_owned(), ..acl.clone() })
+            self.pattern_is_mirrored(&Acl {
+                name: topic.to_owned(),
+                ..acl.clone()
+            })
         } else if name.starts_with('@') {
             is_standby
         } else {
@@ -98,11 +124,17 @@ impl<'a> AclScope<'a> {
             WILDCARD => "",
             topic => return self.is_topic_mirrored(topic),
         };
-        self.choices.iter().any(|choice| selects_all_with_prefix(choice, prefix))
+        self.choices
+            .iter()
+            .any(|choice| selects_all_with_prefix(choice, prefix))
     }
 
     fn is_topic_mirrored(&self, topic: &str) -> bool {
-        let is_chosen = || self.choices.iter().any(|choice| selects_topic(choice, topic));
+        let is_chosen = || {
+            self.choices
+                .iter()
+                .any(|choice| selects_topic(choice, topic))
+        };
         self.topics.mirrored.contains(topic) || (!self.topics.local.contains(topic) && is_chosen())
     }
 }
@@ -120,7 +152,11 @@ mod tests {
         let acl = |word: &str| {
             let name = word.trim_start_matches('-').trim_end_matches('…');
             let allowing = Acl::allowing("User:a", Action::Read, Resource::topic(name));
-            Acl { allows: !word.starts_with('-'), is_prefix: word.ends_with('…'), ..allowing }
+            Acl {
+                allows: !word.starts_with('-'),
+                is_prefix: word.ends_with('…'),
+                ..allowing
+            }
         };
         text.split_whitespace().map(acl).collect()
     }
@@ -133,9 +169,19 @@ mod tests {
             ("orders*", "", "* pay -pay ord…", "orders orders.eu -pay"),
             ("orders*", "", "orders.… orders.us", "orders.… orders.us"),
             ("orders*", "*.eu", "orders…", "orders"),
-            ("orders*", "", "mqtt:# nats:> amqp:/.* @/x @notify:a @schema:s", ""),
+            (
+                "orders*",
+                "",
+                "mqtt:# nats:> amqp:/.* @/x @notify:a @schema:s",
+                "",
+            ),
             ("mqtt", "", "mqtt:#", "mqtt:#"),
-            ("*", "", "* mqtt:# nats:> amqp:/.* @/x", "* mqtt:# nats:> amqp:/.* @/x"),
+            (
+                "*",
+                "",
+                "* mqtt:# nats:> amqp:/.* @/x",
+                "* mqtt:# nats:> amqp:/.* @/x",
+            ),
         ] {
             let list = |text: &str| text.split_whitespace().map(str::to_owned).collect();
             let mirror = Mirror {

@@ -49,18 +49,26 @@ pub(super) async fn read_source_configs(
         .describe_configs(&ConfigResource::topic(topic), None)
         .await
         .err_to_string()?;
-    let defaults = sync.mirrors.node().config().describe_topic(&Settings::new());
+    let defaults = sync
+        .mirrors
+        .node()
+        .config()
+        .describe_topic(&Settings::new());
     let mut configs = Settings::new();
     let mut overrides = Settings::new();
     for entry in entries {
-        let value = entry.value.and_then(|value| validate_topic_override(&entry.name, &value).ok());
+        let value = entry
+            .value
+            .and_then(|value| validate_topic_override(&entry.name, &value).ok());
         let Some(value) = value.filter(|value| !is_without_effect(&entry.name, value)) else {
             continue;
         };
 
         // Skip defaults, except for retention, where the local default may keep less. Also skip replication, durability and tiering, which each cluster chooses itself.
         if (entry.source == SOURCE_DEFAULT_CONFIG && !RETENTION_KEYS.contains(&&*entry.name))
-            || LOCAL_CONFIG_PREFIXES.iter().any(|prefix| entry.name.starts_with(prefix))
+            || LOCAL_CONFIG_PREFIXES
+                .iter()
+                .any(|prefix| entry.name.starts_with(prefix))
         {
             continue;
         }
@@ -81,7 +89,9 @@ fn retains_less(key: &str, before: &str, after: &str) -> bool {
     // The cast makes -1, which means unlimited, the largest value.
     let amount = |value: &str| value.parse::<i64>().ok().map(i64::cast_unsigned);
     match key {
-        "cleanup.policy" => after.split(',').any(|policy| !before.contains(policy.trim())),
+        "cleanup.policy" => after
+            .split(',')
+            .any(|policy| !before.contains(policy.trim())),
         _ => RETENTION_KEYS.contains(&key) && amount(after) < amount(before),
     }
 }
@@ -89,7 +99,10 @@ fn retains_less(key: &str, before: &str, after: &str) -> bool {
 /// Describes the source's changes to a topic's settings that wait for an operator, because they would delete records here.
 pub(crate) fn describe_waiting_changes(topic: &TopicImage) -> impl Iterator<Item = String> {
     let settings = topic.mirror.iter().flat_map(|mirrored| {
-        mirrored.settings.iter().filter(|(key, _)| mirrored.pending_keys.contains(*key))
+        mirrored
+            .settings
+            .iter()
+            .filter(|(key, _)| mirrored.pending_keys.contains(*key))
     });
     settings.map(|(key, value)| {
         format!(
@@ -102,14 +115,21 @@ pub(crate) fn describe_waiting_changes(topic: &TopicImage) -> impl Iterator<Item
 /// Copies the settings of all topics of the mirror. Returns the problems.
 pub(super) async fn sync_topic_configs(sync: &SyncContext<'_>) -> Vec<String> {
     let image = sync.image();
-    let following =
-        image.topics_of_mirror(sync.mirror_name).map(|topic| sync_configs_of_topic(sync, topic));
-    run_concurrently(Vec::from_iter(following)).await.into_iter().filter_map(Result::err).collect()
+    let following = image
+        .topics_of_mirror(sync.mirror_name)
+        .map(|topic| sync_configs_of_topic(sync, topic));
+    run_concurrently(Vec::from_iter(following))
+        .await
+        .into_iter()
+        .filter_map(Result::err)
+        .collect()
 }
 
 /// Applies the source cluster's changes to the configs of one mirrored topic. A change that would delete records is only recorded as waiting for an operator.
 async fn sync_configs_of_topic(sync: &SyncContext<'_>, topic: &TopicImage) -> Result<(), String> {
-    let Some(mirrored) = &topic.mirror else { return Ok(()) };
+    let Some(mirrored) = &topic.mirror else {
+        return Ok(());
+    };
     let name = &*topic.name;
     // If the source has deleted the topic, its partitions report that themselves.
     match sync.source.cluster.topic(name).await {
@@ -161,10 +181,15 @@ async fn sync_configs_of_topic(sync: &SyncContext<'_>, topic: &TopicImage) -> Re
         .filter(|key| !source.contains_key(*key) && !RETENTION_KEYS.contains(&key.as_str()));
     changes.extend(removed.map(|key| (key.as_str(), ConfigChange::Delete)));
     if !changes.is_empty() {
-        local_admin.alter_configs(&resource, &changes).await.err_to_string().map_err(to_problem)?;
+        local_admin
+            .alter_configs(&resource, &changes)
+            .await
+            .err_to_string()
+            .map_err(to_problem)?;
     }
     if (&source, &waiting) != (&mirrored.settings, &mirrored.pending_keys) {
-        sync.submit_change(MirrorChange::SetTopicSettings(topic.id, source, waiting)).await?;
+        sync.submit_change(MirrorChange::SetTopicSettings(topic.id, source, waiting))
+            .await?;
     }
     Ok(())
 }

@@ -53,7 +53,10 @@ impl SyncContext<'_> {
     }
 
     pub(super) async fn submit_change(&self, change: MirrorChange) -> Result<(), String> {
-        self.mirrors.submit_change(self.mirror_name, change).await.map_err(|error| error.message)
+        self.mirrors
+            .submit_change(self.mirror_name, change)
+            .await
+            .map_err(|error| error.message)
     }
 }
 
@@ -65,7 +68,9 @@ pub(super) async fn list_offsets_once(
     isolation: Isolation,
 ) -> HashMap<TopicPartition, Offset> {
     let queries = Vec::from_iter(partitions.map(|partition| (partition, spec)));
-    let listed = Admin::new(cluster).try_list_offsets(isolation, &queries).await;
+    let listed = Admin::new(cluster)
+        .try_list_offsets(isolation, &queries)
+        .await;
     listed
         .into_iter()
         .flatten()
@@ -75,5 +80,9 @@ pub(super) async fn list_offsets_once(
 
 /// Runs the futures, `ASKED_AT_ONCE` at a time, and returns their results in order.
 pub(super) async fn run_concurrently<T: Send>(work: Vec<impl Future<Output = T> + Send>) -> Vec<T> {
-    futures_util::stream::iter(work).buffered(ASKED_AT_ONCE).collect::<Vec<_>>().boxed().await
+    futures_util::stream::iter(work)
+        .buffered(ASKED_AT_ONCE)
+        .collect::<Vec<_>>()
+        .boxed()
+        .await
 }

@@ -30,8 +30,9 @@ pub(super) async fn sync_topics(sync: &SyncContext<'_>) -> Vec<String> {
     let mut problems = Vec::new();
     let mut creations = Vec::new();
     let mut acl_sync_result = None;
-    for source_topic in
-        topics.iter().filter(|topic| !topic.is_internal && !topic.partitions.is_empty())
+    for source_topic in topics
+        .iter()
+        .filter(|topic| !topic.is_internal && !topic.partitions.is_empty())
     {
         let existing = image.topic(&source_topic.name);
         let mirrored = existing.and_then(|topic| Some((topic, topic.mirror.as_ref()?)));
@@ -57,12 +58,19 @@ pub(super) async fn sync_topics(sync: &SyncContext<'_>) -> Vec<String> {
         }
     }
 
-    problems.extend(run_concurrently(creations).await.into_iter().filter_map(Result::err));
+    problems.extend(
+        run_concurrently(creations)
+            .await
+            .into_iter()
+            .filter_map(Result::err),
+    );
     problems
 }
 
 fn has_local_stream_queue(image: &Image, topic: &str) -> bool {
-    let queue = image.topic(topic).and_then(|topic| image.topology().queue_of(topic.id));
+    let queue = image
+        .topic(topic)
+        .and_then(|topic| image.topology().queue_of(topic.id));
     queue.is_some_and(|queue| queue.owns_topic && queue.arguments.is_stream())
 }
 
@@ -89,7 +97,10 @@ pub(super) async fn describe_skipped_topics(sync: &SyncContext<'_>, names: &[&st
     names
         .iter()
         .filter_map(|name| {
-            Some(format!("the topic {name} is not copied, because {}", reason(name)?))
+            Some(format!(
+                "the topic {name} is not copied, because {}",
+                reason(name)?
+            ))
         })
         .collect()
 }
@@ -156,7 +167,9 @@ async fn create_mirrored_topic(sync: &SyncContext<'_>, source_topic: &Topic) -> 
         // A start or an epoch that is unknown now becomes 0. The partition's leader corrects it later.
         let partitions = Vec::from_iter(source_topic.partitions.iter().map(|partition| {
             (
-                starts.get(&to_topic_partition(partition)).map_or(0, |start| start.0),
+                starts
+                    .get(&to_topic_partition(partition))
+                    .map_or(0, |start| start.0),
                 partition.leader_epoch.map_or(0, |epoch| epoch.0),
             )
         }));
@@ -167,15 +180,20 @@ async fn create_mirrored_topic(sync: &SyncContext<'_>, source_topic: &Topic) -> 
             ..CreateTopic::default()
         };
 
-        let topic =
-            sync.mirrors.internal_client.replicas.resolve_new_topic(request).err_to_string()?;
+        let topic = sync
+            .mirrors
+            .internal_client
+            .replicas
+            .resolve_new_topic(request)
+            .err_to_string()?;
         let adoption = Adoption {
             topic,
             source_id: source_topic.id.unwrap_or_default(),
             settings,
             partitions,
         };
-        sync.submit_change(MirrorChange::AdoptTopic(Box::new(adoption))).await
+        sync.submit_change(MirrorChange::AdoptTopic(Box::new(adoption)))
+            .await
     };
     creating
         .await

@@ -46,9 +46,15 @@ struct Parser<'a> {
 /// Parses a whole filter expression.
 pub(super) fn parse_filter(text: &str) -> Result<Filter> {
     if text.len() > FILTER_BYTES_MAX {
-        return Err(invalid(format!("A filter may have {FILTER_BYTES_MAX} bytes at most.")));
+        return Err(invalid(format!(
+            "A filter may have {FILTER_BYTES_MAX} bytes at most."
+        )));
     }
-    let mut parser = Parser { input: text, rest: text.trim_start(), pattern_count: 0 };
+    let mut parser = Parser {
+        input: text,
+        rest: text.trim_start(),
+        pattern_count: 0,
+    };
     let filter = parser.parse_or(0)?;
     if parser.rest.is_empty() {
         Ok(filter)
@@ -65,7 +71,9 @@ impl<'a> Parser<'a> {
 
     /// Consumes `text` and the white space after it, if the input continues with it. Returns whether it did.
     fn eat(&mut self, text: &str) -> bool {
-        let Some(rest) = self.rest.strip_prefix(text) else { return false };
+        let Some(rest) = self.rest.strip_prefix(text) else {
+            return false;
+        };
         self.rest = rest.trim_start();
         true
     }
@@ -110,12 +118,18 @@ impl<'a> Parser<'a> {
         }
         if self.eat("(") {
             let inner = self.parse_or(depth + 1)?;
-            return if self.eat(")") { Ok(inner) } else { Err(self.expected("')'")) };
+            return if self.eat(")") {
+                Ok(inner)
+            } else {
+                Err(self.expected("')'"))
+            };
         }
 
         let field = self.parse_field()?;
         if self.eat("!=") {
-            return Ok(Filter::Not(self.parse_comparison(field, Ordering::is_eq)?.into()));
+            return Ok(Filter::Not(
+                self.parse_comparison(field, Ordering::is_eq)?.into(),
+            ));
         }
         for (operator, accepts) in COMPARISONS {
             if self.eat(operator) {
@@ -156,20 +170,28 @@ impl<'a> Parser<'a> {
 
     /// Parses the JSON path in a word such as `value.items[0].id`. Rejects the other parts of JSONPath, such as slices and filters, which would be taken for names and find nothing.
     fn parse_json_path(&self, word: &str) -> Result<Vec<PathStep>> {
-        let mut brackets = word.split('[').skip(1).filter_map(|rest| rest.split(']').next());
+        let mut brackets = word
+            .split('[')
+            .skip(1)
+            .filter_map(|rest| rest.split(']').next());
         let is_unsupported =
             |index: &str| index.starts_with(['-', '?']) || index.contains([':', ',']);
         if word.contains("..") || brackets.any(is_unsupported) {
             return Err(self.expected("a path of names, [0] and [*]"));
         }
         let word = word.replace("[]", "[*]");
-        let steps = word.split(['.', '[', ']']).skip(1).filter(|step| !step.is_empty());
+        let steps = word
+            .split(['.', '[', ']'])
+            .skip(1)
+            .filter(|step| !step.is_empty());
         Ok(steps
-            .map(
-                |step| {
-                    if step == "*" { PathStep::Wildcard } else { PathStep::Child(step.to_owned()) }
-                },
-            )
+            .map(|step| {
+                if step == "*" {
+                    PathStep::Wildcard
+                } else {
+                    PathStep::Child(step.to_owned())
+                }
+            })
             .collect())
     }
 
@@ -219,9 +241,13 @@ impl<'a> Parser<'a> {
     fn parse_pattern(&mut self) -> Result<Predicate> {
         self.pattern_count += 1;
         if self.pattern_count > PATTERNS_MAX {
-            return Err(invalid(format!("A filter may have {PATTERNS_MAX} patterns at most.")));
+            return Err(invalid(format!(
+                "A filter may have {PATTERNS_MAX} patterns at most."
+            )));
         }
-        let built = RegexBuilder::new(&self.parse_quoted()?).size_limit(PATTERN_BYTES_MAX).build();
+        let built = RegexBuilder::new(&self.parse_quoted()?)
+            .size_limit(PATTERN_BYTES_MAX)
+            .build();
         built
             .map(Predicate::Matches)
             .map_err(|error| invalid(format!("The filter's pattern is invalid: {error}.")))
@@ -237,7 +263,10 @@ impl<'a> Parser<'a> {
             .ok_or_else(|| self.expected("text in quotes"))?;
 
         loop {
-            match chars.next().ok_or_else(|| self.expected("an end to the quote"))? {
+            match chars
+                .next()
+                .ok_or_else(|| self.expected("an end to the quote"))?
+            {
                 '\\' if chars.as_str().starts_with([quote, '\\']) => text.extend(chars.next()),
                 end if end == quote => break,
                 other => text.push(other),

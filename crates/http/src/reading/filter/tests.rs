@@ -21,7 +21,10 @@ fn expressions_select_records() {
         ("value.id == 9007199254740992", false),
         (r#"value.user.name = "Zoë \"Z\"""#, true),
         ("value.tags[1] > 2 && value.tags.0 == 'a'", true),
-        ("value.paid == true and value.note == null and not value.other", true),
+        (
+            "value.paid == true and value.note == null and not value.other",
+            true,
+        ),
         ("value.other != 1", true),
         ("value.other < 1 or key > 1 or key.id", false),
         (r"key ~ '^order-\d+$'", true),
@@ -29,12 +32,24 @@ fn expressions_select_records() {
         ("header.trace.id contains 'old'", false),
         ("offset > 9 OR partition == 0 and size < 1", true),
         ("(offset > 9 or partition == 0) and timestamp<=999", false),
-        ("value.items[*].qty > 3 and value.items[].qty == 1 and value.*.name", true),
+        (
+            "value.items[*].qty > 3 and value.items[].qty == 1 and value.*.name",
+            true,
+        ),
         ("value.items[*].qty > 4 or value.items[*].qty != 4", false),
-        ("timestamp == '1970-01-01T00:00:01Z' and timestamp < 1970-01-02 and offset > '9'", true),
-        ("value.at == '2026-01-31T12:00:00Z' and value.epoch > 2026-01-31", true),
+        (
+            "timestamp == '1970-01-01T00:00:01Z' and timestamp < 1970-01-02 and offset > '9'",
+            true,
+        ),
+        (
+            "value.at == '2026-01-31T12:00:00Z' and value.epoch > 2026-01-31",
+            true,
+        ),
         ("value.epoch > '2026-02-01' or key > 2026-01-01", false),
-        ("value contains '张伟' and value ~ '张.' and value contains 'u5f20'", true),
+        (
+            "value contains '张伟' and value ~ '张.' and value contains 'u5f20'",
+            true,
+        ),
     ] {
         assert_eq!(
             Filter::new(None, None, Some(text))
@@ -49,7 +64,9 @@ fn expressions_select_records() {
 #[test]
 fn text_is_found_in_any_part_and_case() {
     let finds = |text| {
-        Filter::new(None, Some(text), None).unwrap().matches(&RECORD, &DecodedRecord::default())
+        Filter::new(None, Some(text), None)
+            .unwrap()
+            .matches(&RECORD, &DecodedRecord::default())
     };
     assert_eq!(
         ["ORDER", "ZOË", "new", "张伟", "absent"].map(finds),

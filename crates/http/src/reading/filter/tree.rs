@@ -57,7 +57,12 @@ pub(crate) enum Predicate {
 impl Filter {
     /// Also demands a message key, if there is one.
     pub fn and_message_key(self, key: Option<String>) -> Filter {
-        Filter::All(key.map(Filter::MessageKey).into_iter().chain([self]).collect())
+        Filter::All(
+            key.map(Filter::MessageKey)
+                .into_iter()
+                .chain([self])
+                .collect(),
+        )
     }
 
     /// Whether decoding a record by its schemas can change whether this filter matches.
@@ -76,9 +81,9 @@ impl Filter {
     pub fn matches(&self, record: &RecordView<'_>, decoded: &DecodedRecord) -> bool {
         match self {
             Filter::All(filters) => filters.iter().all(|filter| filter.matches(record, decoded)),
-            Filter::Any(alternatives) => {
-                alternatives.iter().any(|filter| filter.matches(record, decoded))
-            }
+            Filter::Any(alternatives) => alternatives
+                .iter()
+                .any(|filter| filter.matches(record, decoded)),
             Filter::Not(filter) => !filter.matches(record, decoded),
             Filter::Anywhere(text) => {
                 let has_text = |part: &[u8]| {
@@ -100,15 +105,19 @@ impl Filter {
             }
             Filter::MessageKey(key) => {
                 // A RocketMQ message has its keys in headers.
-                let key_headers =
-                    record.headers.iter().filter(|(name, _)| *name == KEY_HEADER.as_bytes());
+                let key_headers = record
+                    .headers
+                    .iter()
+                    .filter(|(name, _)| *name == KEY_HEADER.as_bytes());
                 let mut keys = key_headers.map(|(_, value)| *value).chain([record.key]);
                 keys.any(|candidate| candidate == Some(key.as_bytes()))
             }
             Filter::Id(topic, id) => {
                 let header_texts = |header: &'static str| {
-                    let headers =
-                        record.headers.iter().filter(move |(name, _)| *name == header.as_bytes());
+                    let headers = record
+                        .headers
+                        .iter()
+                        .filter(move |(name, _)| *name == header.as_bytes());
                     headers.filter_map(|(_, value)| str::from_utf8((*value)?).ok())
                 };
                 match header_texts(ID_HEADER).next_back() {
@@ -150,8 +159,10 @@ impl Field {
             Field::Key(path) => (record.key, &path[..]),
             Field::Value(path) => (record.value, &path[..]),
             Field::Header(name) => {
-                let last_header =
-                    record.headers.iter().rfind(|(header, _)| *header == name.as_bytes());
+                let last_header = record
+                    .headers
+                    .iter()
+                    .rfind(|(header, _)| *header == name.as_bytes());
                 (last_header.and_then(|(_, value)| *value), &[][..])
             }
             Field::Number(read) => return test.passes(read(record).to_string().as_bytes()),
@@ -216,7 +227,10 @@ impl Predicate {
             }
             Predicate::Time(accepts, ms, text) => {
                 let as_text = || Some(field.cmp(text.as_ref()?.as_bytes()));
-                parse_time(field).map(|time| time.cmp(ms)).or_else(as_text).is_some_and(accepts)
+                parse_time(field)
+                    .map(|time| time.cmp(ms))
+                    .or_else(as_text)
+                    .is_some_and(accepts)
             }
         }
     }
@@ -226,9 +240,10 @@ impl Predicate {
 fn parse_time(field: &[u8]) -> Option<i64> {
     let text = std::str::from_utf8(field).ok()?;
     let integer_part = text.split_once('.').map_or(text, |(integer, _)| integer);
-    integer_part
-        .parse()
-        .map_or_else(|_| forms::time::parse_date(text), forms::time::from_seconds_or_ms)
+    integer_part.parse().map_or_else(
+        |_| forms::time::parse_date(text),
+        forms::time::from_seconds_or_ms,
+    )
 }
 
 /// Compares two decimal numbers. Integers are compared exactly, since ids often have more digits than a float keeps. `None` if one is no number.

@@ -139,11 +139,17 @@ impl ClusterOperation for BalanceCommand {
             }
             BalanceCommand::Factor(topic, new) => {
                 let old = image.topic(topic).map(|topic| topic.replication_factor(0));
-                Some(value_change("replication.factor", old, Some(usize::from(*new))))
+                Some(value_change(
+                    "replication.factor",
+                    old,
+                    Some(usize::from(*new)),
+                ))
             }
-            BalanceCommand::Pause(new) => {
-                Some(value_change("paused", Some(image.balancer_state().is_paused), Some(*new)))
-            }
+            BalanceCommand::Pause(new) => Some(value_change(
+                "paused",
+                Some(image.balancer_state().is_paused),
+                Some(*new),
+            )),
             BalanceCommand::Rebalance => None,
         };
         ChangePlan::new(self, Vec::from_iter(change))
@@ -192,7 +198,11 @@ impl ClusterOperation for Reassign {
                 .map(|reassignment| &*reassignment.origin);
             let new = requested.replicas.as_deref().or(original_replicas)?;
             let name = format_args!("replicas of {}-{}", topic.name, requested.partition);
-            Some(value_change(name, Some(comma_separated(old.iter())), Some(comma_separated(new))))
+            Some(value_change(
+                name,
+                Some(comma_separated(old.iter())),
+                Some(comma_separated(new)),
+            ))
         });
         ChangePlan::new(Resource::CLUSTER, changes.collect())
     }
@@ -242,8 +252,10 @@ impl ClusterOperation for ElectLeaders {
     ) -> Result<ElectionResults, ClusterOperationError> {
         Ok(match self.election {
             ElectionType::Preferred => {
-                let operation =
-                    Operation::ElectLeaders { partitions: self.partitions, unclean: false };
+                let operation = Operation::ElectLeaders {
+                    partitions: self.partitions,
+                    unclean: false,
+                };
                 admin.cluster.submit_election(mode.wrap(operation)).await?
             }
             ElectionType::Unclean => {
@@ -253,7 +265,10 @@ impl ClusterOperation for ElectLeaders {
     }
 
     fn rejected_count(results: &ElectionResults) -> usize {
-        results.iter().filter(|(_, _, result)| result.is_err()).count()
+        results
+            .iter()
+            .filter(|(_, _, result)| result.is_err())
+            .count()
     }
 }
 
@@ -264,11 +279,20 @@ impl ClusterOperation for RecoverPartitions {
     /// Lists the old and the chosen leader of each partition, for the audit log.
     fn plan(&self, admin: &Administration) -> ChangePlan {
         let image = admin.replicas.node.image();
-        let changes = self.0.iter().filter_map(|LeaderChoice { of: partition_id, leader }| {
-            let topic = image.topic_by_id(partition_id.topic)?;
-            let name = format_args!("leader of {}-{}", topic.name, partition_id.partition);
-            Some(value_change(name, topic.partition(partition_id.partition)?.leader, *leader))
-        });
+        let changes = self.0.iter().filter_map(
+            |LeaderChoice {
+                 of: partition_id,
+                 leader,
+             }| {
+                let topic = image.topic_by_id(partition_id.topic)?;
+                let name = format_args!("leader of {}-{}", topic.name, partition_id.partition);
+                Some(value_change(
+                    name,
+                    topic.partition(partition_id.partition)?.leader,
+                    *leader,
+                ))
+            },
+        );
         ChangePlan::new(Resource::CLUSTER, changes.collect())
     }
 
@@ -328,9 +352,9 @@ impl ClusterOperation for UpdateFeatures {
     ) -> Result<(), ClusterOperationError> {
         let operation = mode.wrap(Operation::UpdateFeatures { levels: self.0 });
         match admin.replicas.node.submit(operation).await? {
-            Outcome::FeaturesUpdated(results) => {
-                Ok(results.into_values().collect::<Result<(), ControllerError>>()?)
-            }
+            Outcome::FeaturesUpdated(results) => Ok(results
+                .into_values()
+                .collect::<Result<(), ControllerError>>()?),
             other => Err(unexpected_outcome_error(&other)),
         }
     }

@@ -19,7 +19,12 @@ impl Administration {
         mode: ExecutionMode,
     ) -> Vec<AdminResult<O>> {
         // In a task of its own, so that a client cannot escape the audit log by leaving.
-        match env::spawn(self.clone().authorize_and_apply(requester, operations, mode)).await {
+        match env::spawn(
+            self.clone()
+                .authorize_and_apply(requester, operations, mode),
+        )
+        .await
+        {
             Ok(results) => results,
             // The broker is stopping, and will end the connection.
             Err(_) => std::future::pending().await,
@@ -59,11 +64,13 @@ impl Administration {
             };
             let apply_result = apply_results.next()?;
             if mode == ExecutionMode::Apply && !requester.caller.is_node() {
-                let audit_result =
-                    apply_result.as_ref().map_or_else(ToString::to_string, O::audit_result);
+                let audit_result = apply_result
+                    .as_ref()
+                    .map_or_else(ToString::to_string, O::audit_result);
                 // The operation's name, what it changes, and how it ended.
                 let audit_fields = [O::AUDIT_NAME, &plan.subject, &audit_result];
-                self.guard.audit_change_with_values(&requester.caller, audit_fields, &plan.changes);
+                self.guard
+                    .audit_change_with_values(&requester.caller, audit_fields, &plan.changes);
             }
             Some(apply_result.map_err(AdminError::Rejected))
         });
@@ -77,18 +84,27 @@ impl Administration {
         operation: &O,
         mode: ExecutionMode,
     ) -> Result<ChangePlan, AdminError<O::Error>> {
-        let Requester { caller, client_id: client, throttling } = requester;
+        let Requester {
+            caller,
+            client_id: client,
+            throttling,
+        } = requester;
         for (action, resource) in operation.permissions() {
             if !self.guard.authorize(caller, action, resource) {
                 let (user, permission) = (caller.principal(), action.name());
                 let message = format!("{user} lacks the permission '{permission}' on {resource}.");
-                return Err(AdminError::Denied { kind: resource.kind, message });
+                return Err(AdminError::Denied {
+                    kind: resource.kind,
+                    message,
+                });
             }
         }
 
         let plan = operation.plan(self);
-        let charge =
-            |count: usize| self.guard.charge(caller, client, QuotaKind::Mutations, count as f64);
+        let charge = |count: usize| {
+            self.guard
+                .charge(caller, client, QuotaKind::Mutations, count as f64)
+        };
         // Charging nothing returns the throttle time that earlier operations have caused.
         if *throttling == QuotaEnforcement::Reject && !charge(0).is_zero() {
             return Err(AdminError::Throttled);

@@ -61,7 +61,11 @@ pub struct ChangePlan {
 impl ChangePlan {
     /// A plan that creates and deletes no partition.
     pub(super) fn new(subject: impl Display, changes: Vec<ValueChange>) -> ChangePlan {
-        ChangePlan { subject: subject.to_string(), changes, mutations: 0 }
+        ChangePlan {
+            subject: subject.to_string(),
+            changes,
+            mutations: 0,
+        }
     }
 }
 
@@ -72,7 +76,11 @@ pub(super) fn value_change<T: Display>(
     new: Option<T>,
 ) -> ValueChange {
     let to_text = |value: Option<T>| value.map(|value| value.to_string());
-    ValueChange { name: name.to_string(), old: to_text(old), new: to_text(new) }
+    ValueChange {
+        name: name.to_string(),
+        old: to_text(old),
+        new: to_text(new),
+    }
 }
 
 /// The user and the client that request an operation.
@@ -110,7 +118,11 @@ impl ExecutionMode {
     /// Converts a request's flag for a dry run.
     #[must_use]
     pub fn from_dry_run_flag(is_dry_run: bool) -> ExecutionMode {
-        if is_dry_run { ExecutionMode::DryRun } else { ExecutionMode::Apply }
+        if is_dry_run {
+            ExecutionMode::DryRun
+        } else {
+            ExecutionMode::Apply
+        }
     }
 }
 

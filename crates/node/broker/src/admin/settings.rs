@@ -23,19 +23,28 @@ impl AdminOperation for AlterConfigRequest {
     /// Changing settings needs `AlterConfigs` on their resource. Naming a dead-letter topic also needs `Write` on that topic.
     fn permissions(&self) -> Vec<(Action, Resource<'_>)> {
         // The broker would write to a dead-letter topic on the group's behalf.
-        let dead_letter_settings =
-            self.assigned_values().filter(|(key, _)| key.trim() == DEAD_LETTER_TOPIC_KEY);
-        let topics =
-            dead_letter_settings.map(|(_, topic)| topic.trim()).filter(|topic| !topic.is_empty());
+        let dead_letter_settings = self
+            .assigned_values()
+            .filter(|(key, _)| key.trim() == DEAD_LETTER_TOPIC_KEY);
+        let topics = dead_letter_settings
+            .map(|(_, topic)| topic.trim())
+            .filter(|topic| !topic.is_empty());
         let writes = topics.map(|topic| (Action::Write, Resource::topic(topic)));
-        writes.chain([(Action::AlterConfigs, self.acl_resource())]).collect()
+        writes
+            .chain([(Action::AlterConfigs, self.acl_resource())])
+            .collect()
     }
 
     /// Lists the old and the new value of each setting that the request changes, for the audit log. Secrets are hidden.
     fn plan(&self, admin: &Administration) -> ChangePlan {
         let scope = scope_of(&self.resource);
-        let old_overrides =
-            admin.replicas.node.image().config(&self.resource).cloned().unwrap_or_default();
+        let old_overrides = admin
+            .replicas
+            .node
+            .image()
+            .config(&self.resource)
+            .cloned()
+            .unwrap_or_default();
         let describe_change = |key: &str, new: Option<&str>| {
             redacted_setting_change(scope, key, old_overrides.get(key).map(String::as_str), new)
         };
@@ -43,8 +52,12 @@ impl AdminOperation for AlterConfigRequest {
         let changes = match &self.change {
             RequestedChange::Incremental(edits) => {
                 let describe_edit = |(key, edit): &(String, RequestedEdit)| {
-                    let current_list =
-                        || admin.settings.current_list(&self.resource, key, &old_overrides).ok();
+                    let current_list = || {
+                        admin
+                            .settings
+                            .current_list(&self.resource, key, &old_overrides)
+                            .ok()
+                    };
                     let new = match edit {
                         RequestedEdit::Set(value) => Some(value.clone()),
                         RequestedEdit::Delete => None,
@@ -62,8 +75,9 @@ impl AdminOperation for AlterConfigRequest {
             RequestedChange::Replace(new_overrides) => {
                 // A replacement resets the overrides that it does not name, except those that a client cannot read and so cannot write back.
                 let preserved_keys = keys_not_written_back(scope);
-                let replaced_keys =
-                    old_overrides.keys().filter(|key| !preserved_keys.contains(*key));
+                let replaced_keys = old_overrides
+                    .keys()
+                    .filter(|key| !preserved_keys.contains(*key));
                 let keys = BTreeSet::from_iter(replaced_keys.chain(new_overrides.keys()));
                 keys.into_iter()
                     .map(|key| describe_change(key, new_overrides.get(key).map(String::as_str)))
@@ -119,8 +133,19 @@ pub(super) fn redacted_setting_change(
 ) -> ValueChange {
     let is_public = lookup(scope, key).is_some_and(|definition| !definition.is_sensitive());
     let redact = |value: &str| {
-        let has_credentials = value.split_once("://").is_some_and(|(_, rest)| rest.contains('@'));
-        if is_public && !has_credentials { value } else { "[hidden]" }.to_owned()
+        let has_credentials = value
+            .split_once("://")
+            .is_some_and(|(_, rest)| rest.contains('@'));
+        if is_public && !has_credentials {
+            value
+        } else {
+            "[hidden]"
+        }
+        .to_owned()
     };
-    ValueChange { name: key.to_owned(), old: old.map(redact), new: new.map(redact) }
+    ValueChange {
+        name: key.to_owned(),
+        old: old.map(redact),
+        new: new.map(redact),
+    }
 }

@@ -35,13 +35,17 @@ impl AdminOperation for CreateTopic {
         }
         let partition_count = match self.assignments.len() {
             0 => chargeable_partitions(
-                self.partitions.unwrap_or(admin.replicas.node.config().num_partitions),
+                self.partitions
+                    .unwrap_or(admin.replicas.node.config().num_partitions),
             ),
             assigned_count => assigned_count,
         };
         let mut plan = partition_count_plan(&self.name, None, Some(partition_count));
-        let assigned_factor =
-            self.assignments.values().next().map(|replicas| replicas.len().to_string());
+        let assigned_factor = self
+            .assignments
+            .values()
+            .next()
+            .map(|replicas| replicas.len().to_string());
         let factor = assigned_factor.or(self.replication_factor.map(|factor| factor.to_string()));
         plan.changes
             .extend(factor.map(|factor| value_change("replication.factor", None, Some(factor))));
@@ -73,8 +77,12 @@ impl AdminOperation for GrowTopic {
 
     /// Describes the old and the new partition count for the audit log. Only added partitions of an existing topic count against the mutation quota.
     fn plan(&self, admin: &Administration) -> ChangePlan {
-        let old_count =
-            admin.replicas.node.image().topic(&self.name).map(|topic| topic.partitions.len());
+        let old_count = admin
+            .replicas
+            .node
+            .image()
+            .topic(&self.name)
+            .map(|topic| topic.partitions.len());
         let new_count = chargeable_partitions(self.total);
         ChangePlan {
             mutations: new_count.saturating_sub(old_count.unwrap_or(new_count)),
@@ -105,7 +113,9 @@ impl AdminOperation for DeleteTopic {
         let image = admin.replicas.node.image();
         partition_count_plan(
             &self.name,
-            image.topic_by_id(self.id).map(|topic| topic.partitions.len()),
+            image
+                .topic_by_id(self.id)
+                .map(|topic| topic.partitions.len()),
             None,
         )
     }

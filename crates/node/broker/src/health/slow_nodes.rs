@@ -10,7 +10,10 @@ const HUNG_READ_MIN: std::time::Duration = std::time::Duration::from_secs(30);
 
 impl Cluster {
     pub(super) fn slow_node_problems(&self, image: &Image) -> Vec<HealthProblem> {
-        image.brokers().filter_map(|broker| self.slowness_problem(image, broker.id)).collect()
+        image
+            .brokers()
+            .filter_map(|broker| self.slowness_problem(image, broker.id))
+            .collect()
     }
 
     /// The health problem of this node if it is slow or has a hung disk.
@@ -57,7 +60,11 @@ impl Cluster {
     fn slowness_problem(&self, image: &Image, node: NodeId) -> Option<HealthProblem> {
         let latencies = self.node.quorum.latencies_of(node).unwrap_or_default();
         let limits = self.node.config().slow_nodes.limits;
-        let limits = if image.demotion(node).is_some() { limits } else { relaxed_limits(limits) };
+        let limits = if image.demotion(node).is_some() {
+            limits
+        } else {
+            relaxed_limits(limits)
+        };
         let Some(symptom) = latencies.symptoms(limits).next() else {
             let earlier_symptom = image.demotion(node)?;
             let summary = format!("Node {node} is demoted, because it had {earlier_symptom}.");

@@ -67,7 +67,11 @@ impl Cluster {
     }
 
     fn has_tiered_topics(&self) -> bool {
-        self.replicas.topics.topics().iter().any(|topic| topic.config().log.tiering.is_some())
+        self.replicas
+            .topics
+            .topics()
+            .iter()
+            .any(|topic| topic.config().log.tiering.is_some())
     }
 
     /// A warning while `remote.storage.read.only` is set.
@@ -96,14 +100,18 @@ impl Cluster {
 
     /// A warning while `log.retention.hold` is set.
     pub(super) fn retention_hold_problem(&self) -> Option<HealthProblem> {
-        self.node.config().remote.holds_retention.then(|| HealthProblem {
-            command: Some("walser config set log.retention.hold=false".to_owned()),
-            ..warning_problem(
-                "retention_held",
-                "Retention deletes nothing, as after a restore.".to_owned(),
-                "Let it go on once the readers have caught up.",
-            )
-        })
+        self.node
+            .config()
+            .remote
+            .holds_retention
+            .then(|| HealthProblem {
+                command: Some("walser config set log.retention.hold=false".to_owned()),
+                ..warning_problem(
+                    "retention_held",
+                    "Retention deletes nothing, as after a restore.".to_owned(),
+                    "Let it go on once the readers have caught up.",
+                )
+            })
     }
 }
 

@@ -117,7 +117,13 @@ impl ClusterRecovery {
     ) -> ClusterRecovery {
         let log_dirs = config.log_dirs.clone();
         let controller_defaults = to_controller_defaults(config, node);
-        ClusterRecovery { env: env.clone(), node, quorum, log_dirs, defaults: controller_defaults }
+        ClusterRecovery {
+            env: env.clone(),
+            node,
+            quorum,
+            log_dirs,
+            defaults: controller_defaults,
+        }
     }
 
     /// Reads the high watermarks that this node has saved in its log directories, for the recovery of a cluster that has lost its majority.
@@ -128,12 +134,18 @@ impl ClusterRecovery {
         let dirs = self.log_dirs.clone();
         let is_trusted = self.quorum.status().trust == DirectoryTrust::Whole;
         let read = move || {
-            let watermarks = dirs.iter().flat_map(|dir| HighWatermarks::read(&*disk, dir).offsets);
+            let watermarks = dirs
+                .iter()
+                .flat_map(|dir| HighWatermarks::read(&*disk, dir).offsets);
             let offsets = watermarks
                 .map(|((topic, partition), offset)| ((TopicId(topic), partition), offset.0))
                 .collect();
             let is_empty = dirs.iter().all(|dir| LogDir::holds_no_records(&*disk, dir));
-            SavedWatermarks { is_trusted: is_trusted && !is_empty, is_empty, offsets }
+            SavedWatermarks {
+                is_trusted: is_trusted && !is_empty,
+                is_empty,
+                offsets,
+            }
         };
         env::blocking(read).await.map_err(|error| error.to_string())
     }
@@ -144,10 +156,15 @@ impl ClusterRecovery {
         link.serve(self, async |node: Arc<Self>, ReadSavedWatermarks, _| {
             node.read_saved_watermarks().await
         });
-        link.serve(self, async |node: Arc<Self>, PlanCluster, _| node.handle_plan().await);
-        link.serve(self, async |node: Arc<Self>, RecoverCluster(survivors), _| {
-            node.handle_recover(survivors).await
+        link.serve(self, async |node: Arc<Self>, PlanCluster, _| {
+            node.handle_plan().await
         });
+        link.serve(
+            self,
+            async |node: Arc<Self>, RecoverCluster(survivors), _| {
+                node.handle_recover(survivors).await
+            },
+        );
     }
 
     /// Sends a request about the recovery to `node`. A failure to reach it becomes an error text that names it.
@@ -156,37 +173,60 @@ impl ClusterRecovery {
         node: NodeId,
         request: &R,
     ) -> Result<T, String> {
-        let response = self.quorum.link().call(node, request, RECOVERY_REQUEST_TIMEOUT).await;
+        let response = self
+            .quorum
+            .link()
+            .call(node, request, RECOVERY_REQUEST_TIMEOUT)
+            .await;
         response.map_err(|error| format!("node {node}: {error}"))?
     }
 
     /// Has the surviving node with the newest metadata plan a recovery of a cluster that has lost its majority.
     pub(crate) async fn plan(&self) -> Result<ClusterRecoveryPlan, String> {
-        let survivors = self.quorum.survivors().await.map_err(|error| error.to_string())?;
+        let survivors = self
+            .quorum
+            .survivors()
+            .await
+            .map_err(|error| error.to_string())?;
         self.call(survivors.newest, &PlanCluster).await
     }
 
     /// Plans the recovery of a cluster that has lost its majority, on the surviving node with the newest metadata. Collects the saved high watermarks of all survivors, and lists what each partition may lose, internal topics last. Changes nothing.
     async fn handle_plan(&self) -> Result<ClusterRecoveryPlan, String> {
-        let reachable = self.quorum.survivors().await.map_err(|error| error.to_string())?;
+        let reachable = self
+            .quorum
+            .survivors()
+            .await
+            .map_err(|error| error.to_string())?;
         if reachable.newest != self.node {
             return Err("the survivors do not all reach each other; repair that first".to_owned());
         }
 
         let mut survivors = BTreeMap::new();
         for &node in &reachable.nodes {
-            let SavedWatermarks { is_trusted, is_empty, offsets } =
-                self.call(node, &ReadSavedWatermarks).await?;
+            let SavedWatermarks {
+                is_trusted,
+                is_empty,
+                offsets,
+            } = self.call(node, &ReadSavedWatermarks).await?;
             let offsets = offsets.into_iter().collect();
-            survivors.insert(node, Survivor { is_trusted, is_empty, offsets });
+            survivors.insert(
+                node,
+                Survivor {
+                    is_trusted,
+                    is_empty,
+                    offsets,
+                },
+            );
         }
 
         let image = self.quorum.image();
         let (internal_topics, user_topics): (Vec<_>, Vec<_>) =
             image.topics().partition(|topic| topic.internal);
         let topics = user_topics.into_iter().chain(internal_topics);
-        let partitions =
-            topics.flat_map(|topic| self.partition_risks(&image, topic, &survivors)).collect();
+        let partitions = topics
+            .flat_map(|topic| self.partition_risks(&image, topic, &survivors))
+            .collect();
         Ok(ClusterRecoveryPlan {
             survivors: reachable.nodes,
             gone: reachable.gone,
@@ -202,54 +242,71 @@ impl ClusterRecovery {
         topic: &TopicImage,
         survivors: &BTreeMap<NodeId, Survivor>,
     ) -> Vec<PartitionRisk> {
-        let is_trusted_survivor =
-            |node: &NodeId| survivors.get(node).is_some_and(|survivor| survivor.is_trusted);
-        let risks = (0..).zip(&topic.partitions).map(|(partition_index, partition)| {
-            let surviving_replicas: Vec<NodeId> = partition
-                .replicas
-                .iter()
-                .copied()
-                .filter(|node| survivors.get(node).is_some_and(|survivor| !survivor.is_empty))
-                .collect();
+        let is_trusted_survivor = |node: &NodeId| {
+            survivors
+                .get(node)
+                .is_some_and(|survivor| survivor.is_trusted)
+        };
+        let risks = (0..)
+            .zip(&topic.partitions)
+            .map(|(partition_index, partition)| {
+                let surviving_replicas: Vec<NodeId> = partition
+                    .replicas
+                    .iter()
+                    .copied()
+                    .filter(|node| {
+                        survivors
+                            .get(node)
+                            .is_some_and(|survivor| !survivor.is_empty)
+                    })
+                    .collect();
 
-            let saved_watermarks = surviving_replicas
-                .iter()
-                .filter_map(|node| survivors.get(node)?.offsets.get(&(topic.id, partition_index)));
-            let missing_count =
-                partition.replicas.iter().filter(|node| !is_trusted_survivor(node)).count();
-            // The replicas in the ISR and the ELR (eligible leader replicas) have all committed records.
-            let has_complete_survivor =
-                partition.isr_and_elr().any(|node| is_trusted_survivor(&node));
-            let min_in_sync = self.defaults.min_in_sync(image, topic, partition_index);
-            let risk = if surviving_replicas.is_empty() {
-                DataLossRisk::Everything
-            } else if !has_complete_survivor {
-                DataLossRisk::Behind
-            } else if missing_count < min_in_sync.min(partition.replicas.len()) {
-                // Each acknowledged record is on at least `min_in_sync` replicas, so one of them has survived.
-                DataLossRisk::Nothing
-            } else {
-                DataLossRisk::Latest
-            };
+                let saved_watermarks = surviving_replicas.iter().filter_map(|node| {
+                    survivors
+                        .get(node)?
+                        .offsets
+                        .get(&(topic.id, partition_index))
+                });
+                let missing_count = partition
+                    .replicas
+                    .iter()
+                    .filter(|node| !is_trusted_survivor(node))
+                    .count();
+                // The replicas in the ISR and the ELR (eligible leader replicas) have all committed records.
+                let has_complete_survivor = partition
+                    .isr_and_elr()
+                    .any(|node| is_trusted_survivor(&node));
+                let min_in_sync = self.defaults.min_in_sync(image, topic, partition_index);
+                let risk = if surviving_replicas.is_empty() {
+                    DataLossRisk::Everything
+                } else if !has_complete_survivor {
+                    DataLossRisk::Behind
+                } else if missing_count < min_in_sync.min(partition.replicas.len()) {
+                    // Each acknowledged record is on at least `min_in_sync` replicas, so one of them has survived.
+                    DataLossRisk::Nothing
+                } else {
+                    DataLossRisk::Latest
+                };
 
-            // A topic without a fixed number of replicas drops those of the lost nodes, and its default follows.
-            let replication_factor = if topic.has_fixed_replication_factor {
-                topic.replication_factor(partition_index)
-            } else {
-                survivors.len()
-            };
-            let min_in_sync_after =
-                self.defaults.min_isr_for_replica_count(image, topic, replication_factor);
-            PartitionRisk {
-                topic: topic.name.to_string(),
-                partition: partition_index,
-                kept_end: saved_watermarks.copied().max().unwrap_or(0),
-                kept_by: surviving_replicas,
-                risk,
-                lacks_replicas: min_in_sync_after > survivors.len(),
-                delays_delivery: super::delays_delivery(image, topic),
-            }
-        });
+                // A topic without a fixed number of replicas drops those of the lost nodes, and its default follows.
+                let replication_factor = if topic.has_fixed_replication_factor {
+                    topic.replication_factor(partition_index)
+                } else {
+                    survivors.len()
+                };
+                let min_in_sync_after =
+                    self.defaults
+                        .min_isr_for_replica_count(image, topic, replication_factor);
+                PartitionRisk {
+                    topic: topic.name.to_string(),
+                    partition: partition_index,
+                    kept_end: saved_watermarks.copied().max().unwrap_or(0),
+                    kept_by: surviving_replicas,
+                    risk,
+                    lacks_replicas: min_in_sync_after > survivors.len(),
+                    delays_delivery: super::delays_delivery(image, topic),
+                }
+            });
         risks.collect()
     }
 
@@ -266,6 +323,9 @@ impl ClusterRecovery {
         // In a task of its own, because the node's start continues at once and closes the connection that waits for this.
         let quorum = self.quorum.clone();
         let recovery = env::spawn(async move { quorum.recover(&survivors).await });
-        recovery.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
+        recovery
+            .await
+            .map_err(|error| error.to_string())?
+            .map_err(|error| error.to_string())
     }
 }

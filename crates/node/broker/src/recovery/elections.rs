@@ -48,7 +48,9 @@ impl Cluster {
     /// Registers the handlers for what a controller requests from each node before it elects a leader by comparing logs: the node's view of the metadata at its start, and the state of its logs.
     pub(crate) fn register_handlers(self: &Arc<Cluster>) {
         let link = self.node.link();
-        link.serve(self, async |cluster: Arc<Cluster>, ReportStart, _| cluster.start_report());
+        link.serve(self, async |cluster: Arc<Cluster>, ReportStart, _| {
+            cluster.start_report()
+        });
         link.serve(self, |cluster, DescribeLogs(partitions), _| {
             cluster.handle_describe_logs(partitions)
         });
@@ -67,15 +69,18 @@ impl Cluster {
                 .topics
                 .topic(TopicRef::Id(topic))
                 .and_then(|topic| topic.replica(partition_index));
-            replica.and_then(|replica| replica.log_summary().ok()).map_or(
-                ReplicaState::Offline,
-                |log| ReplicaState::Holds {
+            replica
+                .and_then(|replica| replica.log_summary().ok())
+                .map_or(ReplicaState::Offline, |log| ReplicaState::Holds {
                     last_epoch: log.last_epoch.0,
                     log_end: log.log_end.0,
                     committed: log.high_watermark.0,
-                    epochs: log.epochs.iter().map(|(epoch, end)| (epoch.0, end.0)).collect(),
-                },
-            )
+                    epochs: log
+                        .epochs
+                        .iter()
+                        .map(|(epoch, end)| (epoch.0, end.0))
+                        .collect(),
+                })
         };
         let read_task = env::blocking(move || partitions.into_iter().map(describe_log).collect());
         read_task.await.map_err(|error| error.to_string())
@@ -90,22 +95,26 @@ impl Cluster {
         let mut plans = Vec::new();
         let mut partitions_by_node = BTreeMap::<NodeId, Vec<PartitionKey>>::new();
         for topic in image.topics() {
-            let leaderless =
-                (0..).zip(&topic.partitions).filter(|(_, partition)| partition.leader.is_none());
+            let leaderless = (0..)
+                .zip(&topic.partitions)
+                .filter(|(_, partition)| partition.leader.is_none());
             for (partition_index, partition) in leaderless.filter(|(partition_index, partition)| {
                 is_selected(&image, topic, *partition_index, partition)
             }) {
-                let replicas = partition.replicas.iter().map(|&node| match image.broker(node) {
-                    None => (node, ReplicaState::Removed),
-                    Some(broker) if broker.fenced => (node, ReplicaState::Down),
-                    Some(_) => {
-                        partitions_by_node
-                            .entry(node)
-                            .or_default()
-                            .push((topic.id, partition_index));
-                        (node, ReplicaState::Silent)
-                    }
-                });
+                let replicas = partition
+                    .replicas
+                    .iter()
+                    .map(|&node| match image.broker(node) {
+                        None => (node, ReplicaState::Removed),
+                        Some(broker) if broker.fenced => (node, ReplicaState::Down),
+                        Some(_) => {
+                            partitions_by_node
+                                .entry(node)
+                                .or_default()
+                                .push((topic.id, partition_index));
+                            (node, ReplicaState::Silent)
+                        }
+                    });
                 let partition_id = PartitionAtEpoch {
                     topic: topic.id,
                     partition: partition_index,
@@ -148,7 +157,12 @@ let states = tokio::select! {
             broker_epoch(&current_image, *node) == broker_epoch(&image, *node)
         });
 
-        for PartitionRecoveryPlan { of: partition_id, replicas, .. } in &mut plans {
+        for PartitionRecoveryPlan {
+            of: partition_id,
+            replicas,
+            ..
+        } in &mut plans
+        {
             for (node, state) in replicas {
                 if let Some(response) =
                     responses.remove(&(*node, (partition_id.topic, partition_id.partition)))
@@ -164,7 +178,9 @@ let states = tokio::select! {
     async fn wait_until_fenced(&self, node: NodeId) {
         let mut applied = self.node.applied_version.subscribe();
         // The sender lives as long as `self`.
-        let _ = applied.wait_for(|_| !self.node.image().is_alive(node)).await;
+        let _ = applied
+            .wait_for(|_| !self.node.image().is_alive(node))
+            .await;
     }
 
     /// Submits elections of chosen replicas to the controller, and logs a warning for each unclean one. The results are in the order of `elections`.
@@ -176,11 +192,16 @@ let states = tokio::select! {
         let mut results = ElectionResults::new();
         for chunk in elections.chunks(PARTITIONS_PER_OPERATION_MAX) {
             let leaders = chunk.iter().map(|(_, election)| election.clone()).collect();
-            results
-                .extend(self.submit_election(mode.wrap(Operation::ForceLeaders(leaders))).await?);
+            results.extend(
+                self.submit_election(mode.wrap(Operation::ForceLeaders(leaders)))
+                    .await?,
+            );
         }
 
-        let succeeded = elections.iter().zip(&results).filter(|(_, (_, _, result))| result.is_ok());
+        let succeeded = elections
+            .iter()
+            .zip(&results)
+            .filter(|(_, (_, _, result))| result.is_ok());
         // An election is unclean if the leader's log does not extend that of a replica with all committed records.
         for ((plan, election), _) in
             succeeded.filter(|((_, election), _)| election.contains_log_of.is_none())
@@ -201,7 +222,10 @@ let states = tokio::select! {
         mode: &SubmitMode,
     ) -> Result<ElectionResults, QuorumUnavailable> {
         // The controller says which of them need an election, and this node has its metadata afterwards.
-        let election = Operation::ElectLeaders { partitions, unclean: true };
+        let election = Operation::ElectLeaders {
+            partitions,
+            unclean: true,
+        };
         let mut results = self.submit_election(mode.wrap(election)).await?;
         let lacks_leader = |result: &Result<(), ControllerError>| {
             *result == Err(ControllerError::EligibleLeadersNotAvailable)
@@ -221,7 +245,10 @@ let states = tokio::select! {
         let elections: Vec<_> = plans
             .iter()
             .filter_map(|plan| {
-                Some((plan, plan.build_requested_election(&image, Some(plan.choose_leader()?))?))
+                Some((
+                    plan,
+                    plan.build_requested_election(&image, Some(plan.choose_leader()?))?,
+                ))
             })
             .collect();
         for (topic, partition_index, result) in self.force_leaders(&elections, mode).await? {
@@ -256,8 +283,10 @@ let states = tokio::select! {
         mode: &SubmitMode,
     ) -> Result<Vec<Option<String>>, QuorumUnavailable> {
         let key_of = |partition_id: &PartitionAtEpoch| (partition_id.topic, partition_id.partition);
-        let choices_by_partition: BTreeMap<PartitionKey, &LeaderChoice> =
-            choices.iter().map(|choice| (key_of(&choice.of), choice)).collect();
+        let choices_by_partition: BTreeMap<PartitionKey, &LeaderChoice> = choices
+            .iter()
+            .map(|choice| (key_of(&choice.of), choice))
+            .collect();
 
         let plans = self
             .collect_replica_states(|_, topic, partition_index, _| {
@@ -271,7 +300,9 @@ let states = tokio::select! {
                 .filter(|choice| choice.of == plan.of)?;
             Some((plan, plan.build_requested_election(&image, choice.leader)?))
         });
-        let results = self.force_leaders(&elections.collect::<Vec<_>>(), mode).await?;
+        let results = self
+            .force_leaders(&elections.collect::<Vec<_>>(), mode)
+            .await?;
         let results: BTreeMap<PartitionKey, _> = results
             .into_iter()
             .map(|(topic, partition_index, result)| ((topic, partition_index), result))
@@ -293,7 +324,10 @@ let states = tokio::select! {
             let image = self.node.image();
             let peers = self.node.quorum.status().peers;
             let reachable = peers.iter().filter(|peer| {
-                matches!(peer.reachability, Reachability::Answers | Reachability::CatchesUp)
+                matches!(
+                    peer.reachability,
+                    Reachability::Answers | Reachability::CatchesUp
+                )
             });
             let mut reachable = reachable.map(|peer| peer.node).chain([self.node.id]);
             if reachable.all(|node| {
@@ -374,7 +408,9 @@ let states = tokio::select! {
             let image = self.node.image();
             let mut elections = Vec::new();
             for plan in &plans {
-                let Some(topic) = image.topic_by_id(plan.of.topic) else { continue };
+                let Some(topic) = image.topic_by_id(plan.of.topic) else {
+                    continue;
+                };
                 let wait_status = if is_wait_over(&image, topic, plan.of.partition) {
                     WaitStatus::TimedOut
                 } else {

@@ -64,17 +64,28 @@ pub enum ReplicaState {
 impl PartitionRecoveryPlan {
     /// For each replica that has responded: its node, the epoch of its last record, its log end offset, and the offset below which it knows the records to be committed.
     pub fn replica_offsets(&self) -> impl Iterator<Item = (NodeId, i32, i64, i64)> {
-        self.logs().map(|log| (log.node, log.last_epoch, log.log_end, log.committed))
+        self.logs()
+            .map(|log| (log.node, log.last_epoch, log.log_end, log.committed))
     }
 
     /// The logs of the replicas that have responded.
     fn logs(&self) -> impl Iterator<Item = ReplicaLog> {
-        self.replicas.iter().filter_map(|(node, state)| match *state {
-            ReplicaState::Holds { last_epoch, log_end, committed, .. } => {
-                Some(ReplicaLog { node: *node, last_epoch, log_end, committed })
-            }
-            _ => None,
-        })
+        self.replicas
+            .iter()
+            .filter_map(|(node, state)| match *state {
+                ReplicaState::Holds {
+                    last_epoch,
+                    log_end,
+                    committed,
+                    ..
+                } => Some(ReplicaLog {
+                    node: *node,
+                    last_epoch,
+                    log_end,
+                    committed,
+                }),
+                _ => None,
+            })
     }
 
     /// Chooses the replica to elect for a partition without a leader. `None` if no replica qualifies.
@@ -96,9 +107,15 @@ impl PartitionRecoveryPlan {
         // A log that loses no committed record comes first, and then the one with the newest records.
         let rank = |log: &ReplicaLog| {
             let loses_committed = self.records_lost_if_elected(log.node).next().is_some();
-            (loses_committed, std::cmp::Reverse((log.last_epoch, log.log_end)))
+            (
+                loses_committed,
+                std::cmp::Reverse((log.last_epoch, log.log_end)),
+            )
         };
-        self.logs().filter(may_lead).min_by_key(rank).map(|log| log.node)
+        self.logs()
+            .filter(may_lead)
+            .min_by_key(rank)
+            .map(|log| log.node)
     }
 
     /// The committed records that electing `leader` would lose: for each other replica that has some which `leader` lacks, its node and their offsets.
@@ -124,7 +141,9 @@ impl PartitionRecoveryPlan {
         // An empty log has the epoch -1, so only offsets can be compared with it. Below its end offset, a deposed leader may have records that were never committed. So `leader` must be known to have committed records up to there.
         let leader_has_committed = |end: i64| {
             self.complete.contains(&leader)
-                || self.logs().any(|log| log.node == leader && log.committed >= end)
+                || self
+                    .logs()
+                    .any(|log| log.node == leader && log.committed >= end)
         };
         let is_contained = |log: &ReplicaLog| {
             self.divergence_offset(leader, log.node, log.last_epoch) == Some(log.log_end)
@@ -135,8 +154,16 @@ impl PartitionRecoveryPlan {
 
     /// The newest leader epoch in the log of `node` that is not above `epoch`, with its end offset. Without one, that is `epoch` with the log end. `None` if the node has not responded.
     fn end_offset_for_epoch(&self, node: NodeId, epoch: i32) -> Option<(i32, i64)> {
-        let (_, state) = self.replicas.iter().find(|(replica_node, _)| *replica_node == node)?;
-        let ReplicaState::Holds { log_end, epochs, .. } = state else { return None };
+        let (_, state) = self
+            .replicas
+            .iter()
+            .find(|(replica_node, _)| *replica_node == node)?;
+        let ReplicaState::Holds {
+            log_end, epochs, ..
+        } = state
+        else {
+            return None;
+        };
         let epoch_end = epochs.iter().find(|(log_epoch, _)| *log_epoch <= epoch);
         Some(epoch_end.copied().unwrap_or((epoch, *log_end)))
     }
@@ -144,7 +171,9 @@ impl PartitionRecoveryPlan {
     /// Whether all replicas are on nodes that were removed, so that the partition can only begin again.
     #[must_use]
     pub fn is_abandoned(&self) -> bool {
-        self.replicas.iter().all(|(_, state)| *state == ReplicaState::Removed)
+        self.replicas
+            .iter()
+            .all(|(_, state)| *state == ReplicaState::Removed)
     }
 
     /// Builds the request that makes the controller elect `leader` for this partition. The election is clean if the leader's log contains that of a replica with all committed records.
@@ -154,7 +183,11 @@ impl PartitionRecoveryPlan {
     /// `None` if `leader` or any other live replica has not reported its log.
     fn build_election(&self, leader: Option<NodeId>) -> Option<ForcedLeader> {
         let log_end = match leader {
-            _ if self.replicas.iter().any(|(_, state)| *state == ReplicaState::Silent) => {
+            _ if self
+                .replicas
+                .iter()
+                .any(|(_, state)| *state == ReplicaState::Silent) =>
+            {
                 return None;
             }
             Some(leader) => self.logs().find(|log| log.node == leader)?.log_end,
@@ -175,8 +208,10 @@ impl PartitionRecoveryPlan {
 
     /// The replicas that have not reported the state of their logs.
     fn unreported_replicas(&self) -> Vec<NodeId> {
-        let unreported =
-            self.replicas.iter().filter(|(_, state)| !matches!(state, ReplicaState::Holds { .. }));
+        let unreported = self
+            .replicas
+            .iter()
+            .filter(|(_, state)| !matches!(state, ReplicaState::Holds { .. }));
         unreported.map(|(node, _)| *node).collect()
     }
 
@@ -186,7 +221,9 @@ impl PartitionRecoveryPlan {
         image: &Image,
         leader: Option<NodeId>,
     ) -> Option<ForcedLeader> {
-        let partition = image.topic_by_id(self.of.topic)?.partition(self.of.partition)?;
+        let partition = image
+            .topic_by_id(self.of.topic)?
+            .partition(self.of.partition)?;
         let mut election = self.build_election(leader)?;
         // A replica that has returned since the logs were compared has to be included too.
         if self
@@ -213,7 +250,9 @@ impl PartitionRecoveryPlan {
         waits: &SecondReplicaWaits,
         wait_status: WaitStatus,
     ) -> Option<ForcedLeader> {
-        let partition = image.topic_by_id(self.of.topic)?.partition(self.of.partition)?;
+        let partition = image
+            .topic_by_id(self.of.topic)?
+            .partition(self.of.partition)?;
         let election = self.build_election(self.choose_leader())?;
         // If a replica with all committed records is alive but cannot open its log, an operator has to decide.
         if !self.complete.is_empty() && election.contains_log_of.is_none() {
@@ -248,7 +287,11 @@ mod tests {
             epochs: epochs.to_vec(),
         };
         let replicas = (1..).map(NodeId).zip(replicas.iter().map(holds)).collect();
-        let of = PartitionAtEpoch { topic: TopicId::default(), partition: 0, leader_epoch: 9 };
+        let of = PartitionAtEpoch {
+            topic: TopicId::default(),
+            partition: 0,
+            leader_epoch: 9,
+        };
         PartitionRecoveryPlan {
             topic: String::new(),
             of,
@@ -280,21 +323,44 @@ mod tests {
 
     #[test]
     fn after_a_crash_only_a_log_that_extends_a_complete_one_leads() {
-        let logs: [(&[(i32, i64)], i64); 3] =
-            [(&[(1, 100)], 0), (&[(1, 200)], 0), (&[(2, 300), (1, 50)], 0)];
-        let plan = PartitionRecoveryPlan { complete: vec![NodeId(1)], ..plan(&logs) };
-        let elected = plan.build_election(plan.choose_leader()).expect("an election");
-        assert_eq!((elected.leader, elected.contains_log_of), (Some(NodeId(2)), Some(NodeId(1))));
+        let logs: [(&[(i32, i64)], i64); 3] = [
+            (&[(1, 100)], 0),
+            (&[(1, 200)], 0),
+            (&[(2, 300), (1, 50)], 0),
+        ];
+        let plan = PartitionRecoveryPlan {
+            complete: vec![NodeId(1)],
+            ..plan(&logs)
+        };
+        let elected = plan
+            .build_election(plan.choose_leader())
+            .expect("an election");
+        assert_eq!(
+            (elected.leader, elected.contains_log_of),
+            (Some(NodeId(2)), Some(NodeId(1)))
+        );
     }
 
     #[test]
     fn only_a_log_that_is_committed_as_far_extends_an_empty_one() {
         let leader = |committed: i64| {
             let logs: [(&[(i32, i64)], i64); 2] = [(&[(-1, 100)], 100), (&[(1, 120)], committed)];
-            PartitionRecoveryPlan { complete: vec![NodeId(1)], ..plan(&logs) }.choose_leader()
+            PartitionRecoveryPlan {
+                complete: vec![NodeId(1)],
+                ..plan(&logs)
+            }
+            .choose_leader()
         };
-        assert_eq!(leader(50), Some(NodeId(1)), "node 2 may be a deposed leader");
-        assert_eq!(leader(100), Some(NodeId(2)), "node 1 may have been rolled back");
+        assert_eq!(
+            leader(50),
+            Some(NodeId(1)),
+            "node 2 may be a deposed leader"
+        );
+        assert_eq!(
+            leader(100),
+            Some(NodeId(2)),
+            "node 1 may have been rolled back"
+        );
     }
 
     /// Three nodes are back after a crash. The replicas on the nodes 1 and 2 are complete.
@@ -314,7 +380,11 @@ mod tests {
             fenced: false,
         }));
         entries.extend([
-            MetadataRecord::Topic { id: topic, name: "t".to_owned(), internal: false },
+            MetadataRecord::Topic {
+                id: topic,
+                name: "t".to_owned(),
+                internal: false,
+            },
             MetadataRecord::Partition {
                 topic,
                 partition: 0,
@@ -324,7 +394,11 @@ mod tests {
                 replicas: nodes.into_iter().collect(),
                 isr: [NodeId(1)].into(),
             },
-            MetadataRecord::Safety { topic, partition: 0, safety },
+            MetadataRecord::Safety {
+                topic,
+                partition: 0,
+                safety,
+            },
         ]);
         Image::default().apply(&entries).0
     }
@@ -334,24 +408,38 @@ mod tests {
         let image = image_after_crash();
         let mut waits = SecondReplicaWaits::default();
         waits.update(&image, Duration::ZERO, |_| true);
-        assert!(!waits.is_empty(), "the time runs although all nodes are alive");
+        assert!(
+            !waits.is_empty(),
+            "the time runs although all nodes are alive"
+        );
 
         let logs: [(&[(i32, i64)], i64); 3] = [(&[(1, 100)], 0), (&[(1, 200)], 0), (&[(1, 50)], 0)];
-        let mut plan =
-            PartitionRecoveryPlan { complete: vec![NodeId(1), NodeId(2)], ..plan(&logs) };
+        let mut plan = PartitionRecoveryPlan {
+            complete: vec![NodeId(1), NodeId(2)],
+            ..plan(&logs)
+        };
         let compared = plan
             .build_automatic_election(&image, &waits, WaitStatus::Waiting)
             .expect("an election");
         assert_eq!(compared.contains_log_of, Some(NodeId(1)));
 
         plan.replicas[1] = (NodeId(2), ReplicaState::Offline);
-        assert_eq!(plan.build_automatic_election(&image, &waits, WaitStatus::Waiting), None);
+        assert_eq!(
+            plan.build_automatic_election(&image, &waits, WaitStatus::Waiting),
+            None
+        );
 
         let alone = plan
             .build_automatic_election(&image, &waits, WaitStatus::TimedOut)
             .expect("an election");
-        assert_eq!((alone.leader, alone.contains_log_of), (Some(NodeId(1)), None));
-        assert_eq!(plan.build_requested_election(&image, alone.leader), Some(alone));
+        assert_eq!(
+            (alone.leader, alone.contains_log_of),
+            (Some(NodeId(1)), None)
+        );
+        assert_eq!(
+            plan.build_requested_election(&image, alone.leader),
+            Some(alone)
+        );
     }
 
     #[test]

@@ -69,7 +69,9 @@ impl SecondReplicaWaits {
                     !broker.fenced && self.report_epochs.get(node) == Some(&broker.epoch)
                 })
         };
-        let Some(first_replica) = partition.isr_and_elr().find(is_back) else { return true };
+        let Some(first_replica) = partition.isr_and_elr().find(is_back) else {
+            return true;
+        };
         let mut others = partition
             .replicas
             .iter()
@@ -99,10 +101,13 @@ impl SecondReplicaWaits {
                     && partition.isr_and_elr().any(|node| image.is_alive(node))
                 {
                     // The wait restarts when a second node dies, because that node may only have been slow to respond.
-                    let alive_count =
-                        partition.isr_and_elr().filter(|node| image.is_alive(*node)).count();
-                    let previous_wait =
-                        previous_waits.get(&key).filter(|wait| wait.alive_count <= alive_count);
+                    let alive_count = partition
+                        .isr_and_elr()
+                        .filter(|node| image.is_alive(*node))
+                        .count();
+                    let previous_wait = previous_waits
+                        .get(&key)
+                        .filter(|wait| wait.alive_count <= alive_count);
                     self.by_partition.insert(
                         key,
                         PartitionWait {
@@ -119,21 +124,31 @@ impl SecondReplicaWaits {
     ///
     /// While no partition waits for such a replica, the reports are cleared. They are fetched again when a broker epoch changes or a report is missing.
     pub(super) async fn refresh_start_reports(&mut self, cluster: &Cluster, image: &Image) {
-        let live_brokers =
-            image.brokers().filter(|broker| !broker.fenced && !self.by_partition.is_empty());
-        let broker_epochs: BTreeMap<NodeId, i64> =
-            live_brokers.map(|broker| (broker.id, broker.epoch)).collect();
+        let live_brokers = image
+            .brokers()
+            .filter(|broker| !broker.fenced && !self.by_partition.is_empty());
+        let broker_epochs: BTreeMap<NodeId, i64> = live_brokers
+            .map(|broker| (broker.id, broker.epoch))
+            .collect();
         if broker_epochs == self.report_epochs && self.start_reports.len() == broker_epochs.len() {
             return;
         }
 
         // All at once, so that the times in the reports are comparable.
         let calls = broker_epochs.keys().copied().map(async |node| {
-            let report =
-                cluster.node.link().call(node, &ReportStart, START_REPORT_TIMEOUT).await.ok()?;
+            let report = cluster
+                .node
+                .link()
+                .call(node, &ReportStart, START_REPORT_TIMEOUT)
+                .await
+                .ok()?;
             Some((node, report))
         });
-        self.start_reports = join_all(Vec::from_iter(calls)).await.into_iter().flatten().collect();
+        self.start_reports = join_all(Vec::from_iter(calls))
+            .await
+            .into_iter()
+            .flatten()
+            .collect();
         self.report_epochs = broker_epochs;
     }
 

@@ -19,7 +19,9 @@ const INTERVAL: Duration = Duration::from_secs(3600);
 async fn start(sim: &Sim) -> Arc<Broker> {
     let interval = INTERVAL.as_millis().to_string();
     let config = config(&[("log.dirs", "/data"), ("log.scrub.interval.ms", &interval)]);
-    Broker::start(sim.env(), config, Vec::new()).await.expect("the node starts")
+    Broker::start(sim.env(), config, Vec::new())
+        .await
+        .expect("the node starts")
 }
 
 /// Starts a node with a topic of four records, each in a batch of its own. Also returns the position
@@ -33,13 +35,22 @@ async fn filled(sim: &Sim) -> (Arc<Broker>, Arc<Partition>, u64) {
     }
 
     // The test damages the segment, so the records must be in it and not only in the journal.
-    partition.log().expect("it opens").sync().expect("the disk is sound");
-    let third = 2 * fetch(&partition, Offset(0), 1).expect("readable").slice.len() as u64;
+    partition
+        .log()
+        .expect("it opens")
+        .sync()
+        .expect("the disk is sound");
+    let third = 2 * fetch(&partition, Offset(0), 1)
+        .expect("readable")
+        .slice
+        .len() as u64;
     (broker, partition, third)
 }
 
 fn partition(broker: &Broker) -> Arc<Partition> {
-    let topic = broker.topic(TopicRef::Name("t")).expect("the topic is there");
+    let topic = broker
+        .topic(TopicRef::Name("t"))
+        .expect("the topic is there");
     topic.leader_partition(0).expect("the partition is there")
 }
 
@@ -60,8 +71,10 @@ async fn expect_quarantined(broker: &Broker, partition: &Arc<Partition>) {
         env::clock::sleep(Duration::from_millis(10)).await;
     }
 
-    let ranges: Vec<_> =
-        known().iter().map(|range| (range.start_offset.0, range.end_offset.0)).collect();
+    let ranges: Vec<_> = known()
+        .iter()
+        .map(|range| (range.start_offset.0, range.end_offset.0))
+        .collect();
     assert_eq!(ranges, [(2, 3)]);
     let read = |from| fetch(partition, Offset(from), 1 << 20);
     assert_eq!(read(0).expect("readable").slice.next_offset, Offset(2));
@@ -81,7 +94,10 @@ async fn the_scrub_finds_damage_in_a_closed_log() {
 
     let broker = start(&sim).await;
     let partition = partition(&broker);
-    assert!(partition.log_if_open().is_none(), "the start opened the log");
+    assert!(
+        partition.log_if_open().is_none(),
+        "the start opened the log"
+    );
 
     sim.clock.advance(INTERVAL);
     for _ in 0..3000 {
@@ -98,7 +114,10 @@ async fn the_scrub_finds_damage_in_a_closed_log() {
         env::clock::sleep(Duration::from_millis(10)).await;
     }
 
-    assert!(partition.log_if_open().is_none(), "the scrub left the log open");
+    assert!(
+        partition.log_if_open().is_none(),
+        "the scrub left the log open"
+    );
     expect_quarantined(&broker, &partition).await;
     broker.stop().await;
 }
@@ -110,7 +129,10 @@ async fn damage_found_by_a_read_is_quarantined() {
     assert!(sim.disk.flip_bit(Path::new(SEGMENT), third + 16, 1));
     // The damage is in the batch header, so the read itself notices it.
     let refused = fetch(&partition, Offset(2), 1 << 20);
-    assert!(matches!(refused, Err(PartitionReadError::Damaged(_))), "{refused:?}");
+    assert!(
+        matches!(refused, Err(PartitionReadError::Damaged(_))),
+        "{refused:?}"
+    );
     expect_quarantined(&broker, &partition).await;
     broker.stop().await;
 }

@@ -29,7 +29,9 @@ async fn try_start(sim: &Sim) -> Result<Arc<Broker>, StartError> {
 }
 
 fn partition(broker: &Broker, topic: &str) -> Arc<Partition> {
-    let topic = broker.topic(TopicRef::Name(topic)).expect("the topic is there");
+    let topic = broker
+        .topic(TopicRef::Name(topic))
+        .expect("the topic is there");
     topic.leader_partition(0).expect("the partition is there")
 }
 
@@ -38,7 +40,12 @@ fn try_append(
     topic: &str,
     value: &[u8],
 ) -> Result<AppendedBatches, PartitionAppendError> {
-    append(&partition(broker, topic), &batch(broker, &[value]), Acks::All, None)
+    append(
+        &partition(broker, topic),
+        &batch(broker, &[value]),
+        Acks::All,
+        None,
+    )
 }
 
 async fn write(broker: &Broker, topic: &str, value: &[u8]) -> Result<Offset, PartitionAppendError> {
@@ -61,7 +68,10 @@ async fn commit(broker: &Broker, offset: i64) {
 }
 
 fn is_full(refusal: &PartitionAppendError) -> bool {
-    matches!(refusal, PartitionAppendError::Log(AppendError::Storage(LogError::Full { .. })))
+    matches!(
+        refusal,
+        PartitionAppendError::Log(AppendError::Storage(LogError::Full { .. }))
+    )
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -87,7 +97,10 @@ async fn a_full_disk_refuses_only_producers_until_there_is_room() {
         assert!(taken < 1000, "never refused");
     };
     assert!(is_full(&refusal), "{refusal}");
-    assert!(taken > 10, "refused after {taken} records of 60 KB, with 6 MB free");
+    assert!(
+        taken > 10,
+        "refused after {taken} records of 60 KB, with 6 MB free"
+    );
     let left = broker.log_dir().space().expect("measured").available;
     assert!(left >= RESERVE / 2, "{left} bytes of the reserve are left");
 
@@ -101,18 +114,28 @@ async fn a_full_disk_refuses_only_producers_until_there_is_room() {
         .advance_log_start(Offset(1))
         .expect("records are deleted");
     broker.log_dir().checkpoint().expect("a checkpoint");
-    assert!(write(&broker, "kept", b"two").await.is_err_and(|refusal| is_full(&refusal)));
+    assert!(
+        write(&broker, "kept", b"two")
+            .await
+            .is_err_and(|refusal| is_full(&refusal))
+    );
 
     // A restart changes nothing.
     broker.stop().await;
     let broker = start(&sim).await;
     assert_eq!(count(&broker, "big", 0), taken);
-    assert!(write(&broker, "kept", &value).await.is_err_and(|refusal| is_full(&refusal)));
+    assert!(
+        write(&broker, "kept", &value)
+            .await
+            .is_err_and(|refusal| is_full(&refusal))
+    );
 
     // Once there is room, producers are accepted again without a restart.
     let id = broker.topic(TopicRef::Name("big")).expect("there").id;
-    let answers =
-        broker.replicas().delete_topics(vec![id], &walser_broker::SubmitMode::Apply).await;
+    let answers = broker
+        .replicas()
+        .delete_topics(vec![id], &walser_broker::SubmitMode::Apply)
+        .await;
     assert!(matches!(answers.as_slice(), [Ok(_)]), "{answers:?}");
     let mut waits = 0;
     while let Err(refusal) = write(&broker, "kept", b"two").await {
@@ -151,8 +174,15 @@ async fn after_a_failed_write_or_sync_only_reads_work_until_a_restart() {
         for topic in ["kept", "other"] {
             let refusal = try_append(&broker, topic, b"more").expect_err("fenced");
             let text = refusal.to_string();
-            assert!(text.contains("fenced") && text.contains("simulated I/O error"), "{text}");
-            assert_eq!(count(&broker, topic, 0), 1, "{fault}: durable records cannot be read");
+            assert!(
+                text.contains("fenced") && text.contains("simulated I/O error"),
+                "{text}"
+            );
+            assert_eq!(
+                count(&broker, topic, 0),
+                1,
+                "{fault}: durable records cannot be read"
+            );
         }
         broker.stop().await;
         sim.disk.crash(CrashLoss::Everything);
@@ -160,7 +190,9 @@ async fn after_a_failed_write_or_sync_only_reads_work_until_a_restart() {
         let broker = start(&sim).await;
         for topic in ["kept", "other"] {
             assert_eq!(count(&broker, topic, 0), 1, "{fault}: {topic}");
-            write(&broker, topic, b"again").await.expect("a restart lifts the fence");
+            write(&broker, topic, b"again")
+                .await
+                .expect("a restart lifts the fence");
         }
         broker.stop().await;
     }
@@ -178,7 +210,10 @@ async fn the_last_journal_entry_is_proven_when_writes_stop() {
     let entries = || {
         let path = Path::new("/data/journal/0000.journal");
         let bytes = sim.env().disk.read(path, 1 << 30).expect("the journal");
-        bytes.chunks(4096).filter(|page| page.starts_with(b"WJ\0\x01")).count()
+        bytes
+            .chunks(4096)
+            .filter(|page| page.starts_with(b"WJ\0\x01"))
+            .count()
     };
 
     for _ in 0..60_000 {
@@ -189,7 +224,10 @@ async fn the_last_journal_entry_is_proven_when_writes_stop() {
         }
         env::clock::sleep(Duration::from_millis(1)).await;
     }
-    panic!("{} entries in the journal, but none proves the write", entries());
+    panic!(
+        "{} entries in the journal, but none proves the write",
+        entries()
+    );
 }
 
 /// Tasks left behind could write to files that another process uses by then.

@@ -23,8 +23,12 @@ async fn start(sim: &Sim) -> Arc<Broker> {
 }
 
 async fn write(broker: &Broker, topic: &str, index: i32, values: &[&str]) -> Offset {
-    let topic = broker.topic(TopicRef::Name(topic)).expect("the topic is there");
-    let partition = topic.leader_partition(index).expect("the partition is there");
+    let topic = broker
+        .topic(TopicRef::Name(topic))
+        .expect("the topic is there");
+    let partition = topic
+        .leader_partition(index)
+        .expect("the partition is there");
     let appended =
         append(&partition, &batch(broker, values), Acks::All, None).expect("the append is taken");
     wait_for_acks(&partition, appended.end_offset, appended.epoch)
@@ -34,8 +38,12 @@ async fn write(broker: &Broker, topic: &str, index: i32, values: &[&str]) -> Off
 }
 
 fn read(broker: &Broker, topic: &str, index: i32) -> Vec<String> {
-    let topic = broker.topic(TopicRef::Name(topic)).expect("the topic is there");
-    let partition = topic.leader_partition(index).expect("the partition is there");
+    let topic = broker
+        .topic(TopicRef::Name(topic))
+        .expect("the topic is there");
+    let partition = topic
+        .leader_partition(index)
+        .expect("the partition is there");
     let mut values = Vec::new();
     let mut at = partition.log().expect("it opens").log_start();
     loop {
@@ -65,9 +73,13 @@ async fn committed(broker: &Broker) -> Option<i64> {
         member: None,
     };
     match ask(broker, GroupRequest::FetchOffsets(fetch)).await {
-        GroupReply::FetchOffsets(Ok(topics)) => {
-            topics.first()?.partitions.first()?.offset.as_ref().map(|found| found.offset.0)
-        }
+        GroupReply::FetchOffsets(Ok(topics)) => topics
+            .first()?
+            .partitions
+            .first()?
+            .offset
+            .as_ref()
+            .map(|found| found.offset.0),
         other => panic!("{other:?}"),
     }
 }
@@ -83,7 +95,13 @@ async fn records_and_topics_survive_a_clean_restart() {
     broker.stop().await;
 
     let broker = start(&sim).await;
-    assert_eq!(broker.topic(TopicRef::Id(id)).expect("the same id").partition_count(), 2);
+    assert_eq!(
+        broker
+            .topic(TopicRef::Id(id))
+            .expect("the same id")
+            .partition_count(),
+        2
+    );
     assert_eq!(read(&broker, "orders", 0), ["a", "b", "c"]);
     assert_eq!(write(&broker, "orders", 0, &["d"]).await, Offset(3));
     broker.stop().await;
@@ -98,7 +116,11 @@ async fn acknowledged_records_survive_a_power_loss() {
         create(&broker, OFFSETS_TOPIC, 1, &[("cleanup.policy", "compact")]).await;
         write(&broker, "orders", 0, &["a", "b"]).await;
         ask(&broker, commit("orders", 2)).await;
-        let loss = if seed == 0 { CrashLoss::Everything } else { CrashLoss::Random(seed) };
+        let loss = if seed == 0 {
+            CrashLoss::Everything
+        } else {
+            CrashLoss::Random(seed)
+        };
         sim.disk.crash(loss);
         drop(broker);
 
@@ -122,10 +144,14 @@ async fn concurrent_opens_see_every_acknowledged_record() {
         sim.disk.crash(CrashLoss::Nothing);
         drop(broker);
         broker = start(&sim).await;
-        let topic = broker.topic(TopicRef::Name("orders")).expect("the topic is there");
+        let topic = broker
+            .topic(TopicRef::Name("orders"))
+            .expect("the topic is there");
         let ask = || {
             for index in 0..200 {
-                let partition = topic.leader_partition(index).expect("the partition is there");
+                let partition = topic
+                    .leader_partition(index)
+                    .expect("the partition is there");
                 partition.log().expect("it opens");
                 assert_eq!(partition.high_watermark(), Offset(1), "partition {index}");
             }
@@ -158,7 +184,11 @@ async fn groups_are_loaded_from_a_compacted_log() {
     let done = log.compact(partition.high_watermark(), &config, &log::Unthrottled);
     assert!(done.is_ok(), "{done:?}");
     assert_eq!(log.log_end(), Offset(20));
-    assert!(log.size_bytes() < 700, "{} bytes are left of 20 commits", log.size_bytes());
+    assert!(
+        log.size_bytes() < 700,
+        "{} bytes are left of 20 commits",
+        log.size_bytes()
+    );
     sim.disk.crash(CrashLoss::Everything);
     drop((topic, partition, broker));
 
@@ -176,13 +206,18 @@ async fn the_name_of_a_deleted_topic_can_be_used_again() {
     create(&broker, "orders", 1, &[]).await;
     write(&broker, "orders", 0, &["old"]).await;
     let id = broker.topic(TopicRef::Name("orders")).expect("there").id;
-    let answers =
-        broker.replicas().delete_topics(vec![id], &walser_broker::SubmitMode::Apply).await;
+    let answers = broker
+        .replicas()
+        .delete_topics(vec![id], &walser_broker::SubmitMode::Apply)
+        .await;
     assert!(matches!(answers.as_slice(), [Ok(_)]), "{answers:?}");
     assert!(broker.topic(TopicRef::Name("orders")).is_err());
 
     create(&broker, "orders", 1, &[]).await;
-    assert!(read(&broker, "orders", 0).is_empty(), "the new topic begins empty");
+    assert!(
+        read(&broker, "orders", 0).is_empty(),
+        "the new topic begins empty"
+    );
     broker.stop().await;
 }
 
@@ -194,19 +229,35 @@ async fn a_partition_directory_left_over_from_a_deleted_topic_is_removed() {
     write(&broker, "orders", 0, &["old"]).await;
     let dir = std::path::Path::new("/data/orders-0");
     let kept = std::path::Path::new("/kept");
-    sim.disk.rename(dir, kept).expect("the directory can be moved");
+    sim.disk
+        .rename(dir, kept)
+        .expect("the directory can be moved");
     let id = broker.topic(TopicRef::Name("orders")).expect("there").id;
-    let _ = broker.replicas().delete_topics(vec![id], &walser_broker::SubmitMode::Apply).await;
+    let _ = broker
+        .replicas()
+        .delete_topics(vec![id], &walser_broker::SubmitMode::Apply)
+        .await;
     broker.stop().await;
     // A crash between deleting the topic and deleting its files would leave the same state.
-    sim.disk.rename(kept, dir).expect("the directory can be moved back");
+    sim.disk
+        .rename(kept, dir)
+        .expect("the directory can be moved back");
 
     let broker = start(&sim).await;
     create(&broker, "orders", 1, &[]).await;
-    assert!(read(&broker, "orders", 0).is_empty(), "the new topic begins empty");
+    assert!(
+        read(&broker, "orders", 0).is_empty(),
+        "the new topic begins empty"
+    );
     assert_eq!(write(&broker, "orders", 0, &["new"]).await, Offset(0));
-    let names = sim.disk.read_dir(std::path::Path::new("/data")).expect("listed");
-    assert!(!names.iter().any(|entry| entry.name.ends_with("-stray")), "the old files stay");
+    let names = sim
+        .disk
+        .read_dir(std::path::Path::new("/data"))
+        .expect("listed");
+    assert!(
+        !names.iter().any(|entry| entry.name.ends_with("-stray")),
+        "the old files stay"
+    );
     broker.stop().await;
 }
 
@@ -219,7 +270,11 @@ async fn a_relaxed_topic_is_acknowledged_at_once() {
     let partition = topic.leader_partition(0).expect("there");
     let appended =
         append(&partition, &batch(&broker, &["a"]), Acks::All, None).expect("the append is taken");
-    assert_eq!(partition.high_watermark(), appended.end_offset, "waited for a sync");
+    assert_eq!(
+        partition.high_watermark(),
+        appended.end_offset,
+        "waited for a sync"
+    );
     broker.stop().await;
 }
 
@@ -235,7 +290,10 @@ async fn producer_ids_are_never_reused() {
     drop(broker);
     let broker = start(&sim).await;
     let third = broker.local_node().next_producer_id().await.expect("an id");
-    assert!(third > second, "{third} after {second}: an id was reused after a crash");
+    assert!(
+        third > second,
+        "{third} after {second}: an id was reused after a crash"
+    );
     broker.stop().await;
 }
 
@@ -245,7 +303,10 @@ async fn groups_recover_after_their_log_refused_a_record() {
     let broker = start(&sim).await;
     create(&broker, OFFSETS_TOPIC, 1, &[("max.message.bytes", "100")]).await;
     let refused = ask(&broker, commit("orders", 1)).await;
-    assert!(format!("{refused:?}").contains("CoordinatorNotAvailable"), "{refused:?}");
+    assert!(
+        format!("{refused:?}").contains("CoordinatorNotAvailable"),
+        "{refused:?}"
+    );
 
     let larger = AlterConfigRequest {
         resource: ConfigResource::Topic(OFFSETS_TOPIC.to_owned()),
@@ -254,10 +315,17 @@ async fn groups_recover_after_their_log_refused_a_record() {
             RequestedEdit::Set("1000000".to_owned()),
         )]),
     };
-    let answers = broker.settings().alter(vec![larger], &walser_broker::SubmitMode::Apply).await;
+    let answers = broker
+        .settings()
+        .alter(vec![larger], &walser_broker::SubmitMode::Apply)
+        .await;
     assert!(matches!(answers.as_slice(), [Ok(())]), "{answers:?}");
     ask(&broker, commit("orders", 2)).await;
-    assert_eq!(committed(&broker).await, Some(2), "the group was not loaded again");
+    assert_eq!(
+        committed(&broker).await,
+        Some(2),
+        "the group was not loaded again"
+    );
     broker.stop().await;
 }
 
@@ -268,9 +336,14 @@ async fn a_shard_that_is_loading_does_not_hide_the_groups_of_another() {
     let groups = broker.groups();
     create(&broker, OFFSETS_TOPIC, 2, &[("max.message.bytes", "200")]).await;
     let is_elsewhere = |name: &String| groups.partition_of(name) != groups.partition_of("readers");
-    let other = (0..).map(|n| n.to_string()).find(is_elsewhere).expect("one of the other shard");
+    let other = (0..)
+        .map(|n| n.to_string())
+        .find(is_elsewhere)
+        .expect("one of the other shard");
     let commit_of_other = |topic: &str| {
-        let GroupRequest::CommitOffsets(offsets) = commit(topic, 1) else { unreachable!() };
+        let GroupRequest::CommitOffsets(offsets) = commit(topic, 1) else {
+            unreachable!()
+        };
         GroupRequest::CommitOffsets(broker::groups::CommitOffsets {
             group_id: other.clone(),
             ..offsets
@@ -288,7 +361,10 @@ async fn a_shard_that_is_loading_does_not_hide_the_groups_of_another() {
     let for_kafka = groups.list(&filter).await;
     sim.disk.stall_reads(false);
 
-    assert_eq!(Vec::from_iter(listed.iter().map(|it| &*it.group_id)), ["readers"]);
+    assert_eq!(
+        Vec::from_iter(listed.iter().map(|it| &*it.group_id)),
+        ["readers"]
+    );
     assert_eq!(failure, Some(GroupError::CoordinatorLoadInProgress));
     assert_eq!(for_kafka.err(), failure);
     broker.stop().await;
@@ -309,10 +385,15 @@ async fn a_closed_log_is_opened_by_the_next_write() {
     broker.log_dir().close_idle_logs();
     assert_eq!(opened(), 0);
 
-    let topic = broker.topic(TopicRef::Name("orders")).expect("the topic is there");
+    let topic = broker
+        .topic(TopicRef::Name("orders"))
+        .expect("the topic is there");
     let partition = topic.leader_partition(1).expect("the partition is there");
     let end = partition.high_watermark();
-    assert_eq!((end, partition.size_bytes().expect("known") > 0), (Offset(2), true));
+    assert_eq!(
+        (end, partition.size_bytes().expect("known") > 0),
+        (Offset(2), true)
+    );
     let nothing = fetch(&partition, end, 1 << 20).expect("the end is known");
     assert!(nothing.slice.is_empty());
     assert_eq!(opened(), 0, "a read at the end opened the log");
@@ -324,7 +405,11 @@ async fn a_closed_log_is_opened_by_the_next_write() {
     broker.stop().await;
 
     let broker = start(&sim).await;
-    assert_eq!(broker.log_dir().open_logs().len(), 0, "the start opened closed logs");
+    assert_eq!(
+        broker.log_dir().open_logs().len(),
+        0,
+        "the start opened closed logs"
+    );
     assert_eq!(read(&broker, "orders", 1), ["a", "b", "c"]);
     assert_eq!(read(&broker, "orders", 0), Vec::<String>::new());
     broker.stop().await;
@@ -347,7 +432,10 @@ async fn a_closed_log_is_opened_for_the_cleaner_when_its_topic_becomes_compacted
         resource: ConfigResource::Topic("orders".to_owned()),
         change: RequestedChange::Incremental(vec![("cleanup.policy".to_owned(), edit)]),
     };
-    let answers = broker.settings().alter(vec![compacted], &walser_broker::SubmitMode::Apply).await;
+    let answers = broker
+        .settings()
+        .alter(vec![compacted], &walser_broker::SubmitMode::Apply)
+        .await;
     assert!(matches!(answers.as_slice(), [Ok(())]), "{answers:?}");
     while broker.log_dir().open_logs().is_empty() {
         env::clock::sleep(Duration::from_millis(1)).await;
@@ -366,7 +454,10 @@ async fn set(broker: &Broker, topic: &str, key: &str, value: &str) {
         resource: ConfigResource::Topic(topic.to_owned()),
         change: RequestedChange::Incremental(vec![(key.to_owned(), edit)]),
     };
-    let answers = broker.settings().alter(vec![request], &walser_broker::SubmitMode::Apply).await;
+    let answers = broker
+        .settings()
+        .alter(vec![request], &walser_broker::SubmitMode::Apply)
+        .await;
     assert!(matches!(answers.as_slice(), [Ok(())]), "{answers:?}");
 }
 
@@ -378,8 +469,14 @@ async fn a_relaxed_topic_is_synced_when_it_becomes_compacted() {
     create(&broker, "orders", 1, &[("durability", "relaxed")]).await;
     write(&broker, "orders", 0, &["a", "b"]).await;
 
-    let topic = broker.topic(TopicRef::Name("orders")).expect("the topic is there");
-    let log = topic.leader_partition(0).expect("the partition is there").log().expect("it opens");
+    let topic = broker
+        .topic(TopicRef::Name("orders"))
+        .expect("the topic is there");
+    let log = topic
+        .leader_partition(0)
+        .expect("the partition is there")
+        .log()
+        .expect("it opens");
     assert_eq!(log.durable_end(), Offset(0));
 
     set(&broker, "orders", "cleanup.policy", "compact").await;
@@ -402,8 +499,13 @@ async fn changed_settings_apply_retention_to_that_topic_only() {
 
     sim.clock.advance(Duration::from_secs(3600));
     let log_start = |name| {
-        let topic = broker.topic(TopicRef::Name(name)).expect("the topic is there");
-        topic.leader_partition(0).expect("the partition is there").log_start()
+        let topic = broker
+            .topic(TopicRef::Name(name))
+            .expect("the topic is there");
+        topic
+            .leader_partition(0)
+            .expect("the partition is there")
+            .log_start()
     };
 
     // Rounds run one after the other. When the third has deleted something, the first two are complete.
@@ -422,9 +524,17 @@ async fn changed_settings_apply_retention_to_that_topic_only() {
 async fn a_relaxed_topic_acknowledges_no_more_unsynced_records_than_flush_messages_allows() {
     let sim = Sim::new(21);
     let broker = start(&sim).await;
-    create(&broker, "t", 1, &[("durability", "relaxed"), ("flush.messages", "3")]).await;
+    create(
+        &broker,
+        "t",
+        1,
+        &[("durability", "relaxed"), ("flush.messages", "3")],
+    )
+    .await;
     write(&broker, "t", 0, &["on disk"]).await;
-    let topic = broker.topic(TopicRef::Name("t")).expect("the topic is there");
+    let topic = broker
+        .topic(TopicRef::Name("t"))
+        .expect("the topic is there");
     let partition = topic.leader_partition(0).expect("the partition is there");
     partition.log().expect("it opens").sync().expect("synced");
 
@@ -433,11 +543,17 @@ async fn a_relaxed_topic_acknowledges_no_more_unsynced_records_than_flush_messag
         |value| append(&partition, &batch(&broker, &[value]), Acks::All, None).expect("taken");
     for value in ["one", "two"] {
         let appended = take(value);
-        assert!(partition.high_watermark() >= appended.end_offset, "{value} waited for a sync");
+        assert!(
+            partition.high_watermark() >= appended.end_offset,
+            "{value} waited for a sync"
+        );
     }
     let third = take("three");
     let fourth = take("four");
-    assert!(partition.high_watermark() < third.end_offset, "acknowledged three unsynced records");
+    assert!(
+        partition.high_watermark() < third.end_offset,
+        "acknowledged three unsynced records"
+    );
     sim.disk.stall_syncs(false);
     wait_for_acks(&partition, fourth.end_offset, fourth.epoch)
         .await
@@ -452,7 +568,9 @@ async fn a_relaxed_topic_is_synced_when_flush_ms_has_passed() {
     let broker = start(&sim).await;
     create(&broker, "t", 1, &[("durability", "relaxed")]).await;
     write(&broker, "t", 0, &["early"]).await;
-    let topic = broker.topic(TopicRef::Name("t")).expect("the topic is there");
+    let topic = broker
+        .topic(TopicRef::Name("t"))
+        .expect("the topic is there");
     let partition = topic.leader_partition(0).expect("the partition is there");
     assert!(
         partition.log().expect("it opens").durable_end()
@@ -465,7 +583,10 @@ async fn a_relaxed_topic_is_synced_when_flush_ms_has_passed() {
         resource: ConfigResource::Topic("t".to_owned()),
         change: RequestedChange::Incremental(vec![("flush.ms".to_owned(), edit)]),
     };
-    let answers = broker.settings().alter(vec![request], &walser_broker::SubmitMode::Apply).await;
+    let answers = broker
+        .settings()
+        .alter(vec![request], &walser_broker::SubmitMode::Apply)
+        .await;
     assert!(matches!(answers.as_slice(), [Ok(())]), "{answers:?}");
     for _ in 0..100_000 {
         if partition.log().expect("it opens").durable_end()
@@ -485,7 +606,9 @@ async fn deleting_a_partition_wakes_waiting_producers() {
     let sim = Sim::new(23);
     let broker = start(&sim).await;
     create(&broker, "t", 1, &[]).await;
-    let topic = broker.topic(TopicRef::Name("t")).expect("the topic is there");
+    let topic = broker
+        .topic(TopicRef::Name("t"))
+        .expect("the topic is there");
     let partition = topic.leader_partition(0).expect("the partition is there");
     sim.disk.stall_syncs(true);
 
@@ -527,15 +650,20 @@ async fn a_coordinator_is_ready_as_soon_as_clients_can_find_it() {
             }
 
             let last = |name: &String| groups.partition_of(name) == Some(PARTITIONS - 1);
-            let group_id =
-                (0..).map(|n| n.to_string()).find(last).expect("one of the last partition");
+            let group_id = (0..)
+                .map(|n| n.to_string())
+                .find(last)
+                .expect("one of the last partition");
             let fetch = GroupRequest::FetchOffsets(FetchOffsets {
                 group_id,
                 topics: None,
                 require_stable: false,
                 member: None,
             });
-            format!("{:?}", tokio::runtime::Handle::current().block_on(groups.request(fetch)))
+            format!(
+                "{:?}",
+                tokio::runtime::Handle::current().block_on(groups.request(fetch))
+            )
         });
 
         create(&broker, OFFSETS_TOPIC, PARTITIONS, &[]).await;

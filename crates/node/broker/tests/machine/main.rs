@@ -30,16 +30,20 @@ fn config(settings: &[(&str, &str)]) -> BrokerConfig {
 }
 
 async fn create(broker: &Broker, name: &str, partitions: i32, configs: &[(&str, &str)]) {
-    let configs: BTreeMap<String, String> =
-        configs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
+    let configs: BTreeMap<String, String> = configs
+        .iter()
+        .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
+        .collect();
     let topic = CreateTopic {
         name: name.to_owned(),
         partitions: Some(partitions),
         configs,
         ..CreateTopic::default()
     };
-    let answers =
-        broker.replicas().create_topics(vec![topic], &walser_broker::SubmitMode::Apply).await;
+    let answers = broker
+        .replicas()
+        .create_topics(vec![topic], &walser_broker::SubmitMode::Apply)
+        .await;
     assert!(matches!(answers.as_slice(), [Ok(_)]), "{answers:?}");
 }
 
@@ -71,8 +75,12 @@ fn fetch(
 
 /// Counts the records of a partition, and checks that none is damaged.
 fn count(broker: &Broker, topic: &str, index: i32) -> i64 {
-    let topic = broker.topic(TopicRef::Name(topic)).expect("the topic is there");
-    let partition = topic.leader_partition(index).expect("the partition is served");
+    let topic = broker
+        .topic(TopicRef::Name(topic))
+        .expect("the topic is there");
+    let partition = topic
+        .leader_partition(index)
+        .expect("the partition is served");
     let mut at = partition.log().expect("it opens").log_start();
     let mut records = 0;
     loop {

@@ -18,11 +18,16 @@ async fn until(mut is_done: impl FnMut() -> bool) {
             env::clock::sleep(Duration::from_millis(1)).await;
         }
     };
-    env::clock::timeout(Duration::from_secs(120), wait).await.expect("it happens in time");
+    env::clock::timeout(Duration::from_secs(120), wait)
+        .await
+        .expect("it happens in time");
 }
 
 fn is_moving(broker: &Broker) -> bool {
-    let replica = broker.topic(TopicRef::Name("t")).expect("the topic").replica(0);
+    let replica = broker
+        .topic(TopicRef::Name("t"))
+        .expect("the topic")
+        .replica(0);
     replica.is_some_and(|replica| {
         broker.moves().pending_move_of(&replica).is_some() || replica.is_stopped()
     })
@@ -30,8 +35,15 @@ fn is_moving(broker: &Broker) -> bool {
 
 /// The number of directories of the partition, finished or not.
 fn copies(sim: &Sim, dir: &str) -> usize {
-    let entries = sim.env().disk.read_dir(Path::new(dir)).expect("a directory");
-    entries.iter().filter(|entry| entry.name.starts_with("t-0")).count()
+    let entries = sim
+        .env()
+        .disk
+        .read_dir(Path::new(dir))
+        .expect("a directory");
+    entries
+        .iter()
+        .filter(|entry| entry.name.starts_with("t-0"))
+        .count()
 }
 
 /// A node whose partition has moved from A to B, with one record from each. A's journal still knows it.
@@ -39,7 +51,10 @@ async fn moved_once(sim: &Sim) -> Arc<Broker> {
     let broker = start(sim, &[A, B]).await;
     create(&broker, "t", 1, &[("segment.bytes", "1048576")]).await;
     write(&broker, "t", 0, "in a").await.expect("taken");
-    broker.moves().move_replica("t", 0, Path::new(B)).expect("it begins");
+    broker
+        .moves()
+        .move_replica("t", 0, Path::new(B))
+        .expect("it begins");
     until(|| !is_moving(&broker) && copies(sim, A) == 0).await;
     write(&broker, "t", 0, "in b").await.expect("taken");
     broker
@@ -53,7 +68,10 @@ async fn records_that_are_acknowledged_during_moves_survive_a_crash() {
     let mut end = 2;
     for dir in [A, B, A] {
         write(&broker, "t", 0, &large).await.expect("taken");
-        broker.moves().move_replica("t", 0, Path::new(dir)).expect("it begins");
+        broker
+            .moves()
+            .move_replica("t", 0, Path::new(dir))
+            .expect("it begins");
         while is_moving(&broker) {
             match write(&broker, "t", 0, "meanwhile").await {
                 Ok(offset) => end = offset.0 + 1,
@@ -70,7 +88,10 @@ async fn records_that_are_acknowledged_during_moves_survive_a_crash() {
     sim.disk.crash(CrashLoss::Everything);
     broker.stop().await;
     let broker = start(&sim, &[A, B]).await;
-    assert_eq!((count(&broker, "t", 0), dir_of(&broker, "t", 0).as_deref()), (end, Some(A)));
+    assert_eq!(
+        (count(&broker, "t", 0), dir_of(&broker, "t", 0).as_deref()),
+        (end, Some(A))
+    );
     broker.stop().await;
 }
 
@@ -84,12 +105,20 @@ async fn a_crash_at_any_step_of_a_move_loses_nothing() {
         until(|| sim.disk.stopped() || copies(&sim, B) == 0).await;
 
         let has_stopped = sim.disk.stopped();
-        sim.disk.crash(if step % 2 == 0 { CrashLoss::Everything } else { CrashLoss::Random(step) });
+        sim.disk.crash(if step % 2 == 0 {
+            CrashLoss::Everything
+        } else {
+            CrashLoss::Random(step)
+        });
         broker.stop().await;
         let broker = start(&sim, &[A, B]).await;
         until(|| !is_moving(&broker)).await;
         assert_eq!(count(&broker, "t", 0), 2, "step {step}");
-        assert_eq!(write(&broker, "t", 0, "next").await.ok(), Some(Offset(2)), "step {step}");
+        assert_eq!(
+            write(&broker, "t", 0, "next").await.ok(),
+            Some(Offset(2)),
+            "step {step}"
+        );
 
         until(|| copies(&sim, A) + copies(&sim, B) == 1).await;
         broker.stop().await;
@@ -104,9 +133,14 @@ async fn a_move_that_is_cancelled_or_fails_leaves_the_partition_in_use() {
     let sim = Sim::new(72);
     let slow = ("replica.alter.log.dirs.io.max.bytes.per.second", "1");
     let config = config(&[("log.dirs", &[A, B].join(",")), slow]);
-    let broker = Broker::start(sim.env(), config, Vec::new()).await.expect("the node starts");
+    let broker = Broker::start(sim.env(), config, Vec::new())
+        .await
+        .expect("the node starts");
     create(&broker, "t", 1, &[]).await;
-    assert_eq!(broker.moves().move_replica("t", 1, Path::new(B)), Err(LogDirMoveError::NoReplica));
+    assert_eq!(
+        broker.moves().move_replica("t", 1, Path::new(B)),
+        Err(LogDirMoveError::NoReplica)
+    );
     assert_eq!(
         broker.moves().move_replica("t", 0, Path::new("/x")),
         Err(LogDirMoveError::UnknownDirectory)
@@ -115,16 +149,30 @@ async fn a_move_that_is_cancelled_or_fails_leaves_the_partition_in_use() {
     // This fails the last step of the copy, after the replica has resigned.
     let blocker = Path::new(B).join("catalogue.tmp");
     sim.env().disk.create_dir_all(&blocker).expect("created");
-    broker.moves().move_replica("t", 0, Path::new(B)).expect("it begins");
+    broker
+        .moves()
+        .move_replica("t", 0, Path::new(B))
+        .expect("it begins");
     until(|| !is_moving(&broker) && copies(&sim, B) == 0).await;
     sim.env().disk.remove_dir_all(&blocker).expect("removed");
 
-    write(&broker, "t", 0, &"x".repeat(1_000_000)).await.expect("taken");
-    broker.moves().move_replica("t", 0, Path::new(B)).expect("it begins");
+    write(&broker, "t", 0, &"x".repeat(1_000_000))
+        .await
+        .expect("taken");
+    broker
+        .moves()
+        .move_replica("t", 0, Path::new(B))
+        .expect("it begins");
     until(|| copies(&sim, B) == 1).await;
-    broker.moves().move_replica("t", 0, Path::new(A)).expect("it is cancelled");
+    broker
+        .moves()
+        .move_replica("t", 0, Path::new(A))
+        .expect("it is cancelled");
     until(|| copies(&sim, B) == 0).await;
-    assert_eq!((count(&broker, "t", 0), dir_of(&broker, "t", 0).as_deref()), (2, Some(A)));
+    assert_eq!(
+        (count(&broker, "t", 0), dir_of(&broker, "t", 0).as_deref()),
+        (2, Some(A))
+    );
     broker.stop().await;
 }
 
@@ -133,7 +181,10 @@ fn a_copy_follows_a_log_that_is_truncated_and_written_again() {
     let env = Sim::new(73).env();
     let [source, target] = [A, B].map(|dir| LogDir::open(&env, Path::new(dir), 1).expect("opened"));
     let id = uuid::Uuid::from_u128(1);
-    let config = LogConfig { segment_bytes: 250, ..LogConfig::default() };
+    let config = LogConfig {
+        segment_bytes: 250,
+        ..LogConfig::default()
+    };
     let log = source.open_log("t", 0, id, config.clone()).expect("opened");
     let append = |epoch, times| {
         let mut batch = BatchBuilder::new(Codec::None);
@@ -142,14 +193,20 @@ fn a_copy_follows_a_log_that_is_truncated_and_written_again() {
             .build()
             .expect("a batch");
         for _ in 0..times {
-            log.append_as_leader(&batch, LeaderEpoch(epoch), AppendOrigin::Client).expect("taken");
+            log.append_as_leader(&batch, LeaderEpoch(epoch), AppendOrigin::Client)
+                .expect("taken");
         }
         log.sync().expect("synced");
     };
 
     append(1, 12);
     let mut transfer = PartitionTransfer::begin(&target, "t", id, 0).expect("it begins");
-    assert_eq!(transfer.catch_up(&log, &Unthrottled, &TransferProgress::default()).ok(), Some(0));
+    assert_eq!(
+        transfer
+            .catch_up(&log, &Unthrottled, &TransferProgress::default())
+            .ok(),
+        Some(0)
+    );
 
     log.truncate_to(Offset(4)).expect("truncated");
     append(2, 3);
@@ -167,7 +224,10 @@ fn a_copy_follows_a_log_that_is_truncated_and_written_again() {
     assert_eq!(files(A), files(B));
     let copy = target.open_log("t", 0, id, config).expect("opened");
     assert_eq!((copy.log_start(), copy.log_end()), (Offset(1), Offset(7)));
-    assert_eq!(copy.end_offset_for_epoch(LeaderEpoch(1)), Some((LeaderEpoch(1), Offset(4))));
+    assert_eq!(
+        copy.end_offset_for_epoch(LeaderEpoch(1)),
+        Some((LeaderEpoch(1), Offset(4)))
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -175,16 +235,26 @@ async fn a_move_goes_on_after_a_crash() {
     let sim = Sim::new(74);
     let slow = ("replica.alter.log.dirs.io.max.bytes.per.second", "1");
     let config = config(&[("log.dirs", &[A, B].join(",")), slow]);
-    let broker = Broker::start(sim.env(), config, Vec::new()).await.expect("the node starts");
+    let broker = Broker::start(sim.env(), config, Vec::new())
+        .await
+        .expect("the node starts");
     create(&broker, "t", 1, &[]).await;
-    write(&broker, "t", 0, &"x".repeat(1_000_000)).await.expect("taken");
-    broker.moves().move_replica("t", 0, Path::new(B)).expect("it begins");
+    write(&broker, "t", 0, &"x".repeat(1_000_000))
+        .await
+        .expect("taken");
+    broker
+        .moves()
+        .move_replica("t", 0, Path::new(B))
+        .expect("it begins");
     until(|| copies(&sim, B) == 1).await;
     sim.disk.crash(CrashLoss::Everything);
     broker.stop().await;
 
     let broker = start(&sim, &[A, B]).await;
     until(|| copies(&sim, A) == 0 && !sim.env().disk.exists(&Path::new(B).join("moves"))).await;
-    assert_eq!((count(&broker, "t", 0), dir_of(&broker, "t", 0).as_deref()), (1, Some(B)));
+    assert_eq!(
+        (count(&broker, "t", 0), dir_of(&broker, "t", 0).as_deref()),
+        (1, Some(B))
+    );
     broker.stop().await;
 }

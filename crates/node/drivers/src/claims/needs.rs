@@ -38,7 +38,10 @@ pub(crate) fn needed_offsets(claims: &Claims, bounds: &ClaimBounds) -> OffsetSet
 
     for level_name in &bounds.amqp_queue_names {
         // A queue without stored progress has finished nothing.
-        add_from(progress_of(level_name).unwrap_or(&all_offsets_from(Offset::ZERO)), Offset::ZERO);
+        add_from(
+            progress_of(level_name).unwrap_or(&all_offsets_from(Offset::ZERO)),
+            Offset::ZERO,
+        );
     }
     for (claimant, offsets) in claims {
         match claimant {
@@ -58,7 +61,10 @@ pub(crate) fn needed_offsets(claims: &Claims, bounds: &ClaimBounds) -> OffsetSet
 
 /// All offsets from `start` on.
 pub(crate) fn all_offsets_from(start: Offset) -> OffsetSet {
-    (start < Offset::MAX).then_some(start..Offset::MAX).into_iter().collect()
+    (start < Offset::MAX)
+        .then_some(start..Offset::MAX)
+        .into_iter()
+        .collect()
 }
 
 #[cfg(test)]
@@ -68,7 +74,10 @@ mod tests {
     const END: i64 = i64::MAX;
 
     fn set(ranges: &[(i64, i64)]) -> OffsetSet {
-        ranges.iter().map(|(start, end)| Offset(*start)..Offset(*end)).collect()
+        ranges
+            .iter()
+            .map(|(start, end)| Offset(*start)..Offset(*end))
+            .collect()
     }
 
     fn bounds(queue_levels: &[&Arc<str>]) -> ClaimBounds {
@@ -88,7 +97,10 @@ mod tests {
             (Claimant::Queue(queue.clone()), set(&[(3, 4), (90, END)])),
             (Claimant::Sessions, set(&[(10, 12), (18, 22)])),
             (Claimant::Groups, set(&[(80, END)])),
-            (Claimant::Queue("workers".into()), set(&[(40, 41), (60, 61), (95, END)])),
+            (
+                Claimant::Queue("workers".into()),
+                set(&[(40, 41), (60, 61), (95, END)]),
+            ),
         ]);
 
         let expected = set(&[(3, 4), (20, 22), (60, 61), (80, END)]);
@@ -98,8 +110,10 @@ mod tests {
     #[test]
     fn a_reader_without_stored_progress_has_finished_nothing() {
         let share = anchored::queue_name(2, 30);
-        let mut claims =
-            Claims::from([(Claimant::SharedSubscription(share.clone()), set(&[(30, END)]))]);
+        let mut claims = Claims::from([(
+            Claimant::SharedSubscription(share.clone()),
+            set(&[(30, END)]),
+        )]);
         assert_eq!(needed_offsets(&claims, &bounds(&[])), set(&[(30, END)]));
         assert_eq!(
             needed_offsets(&claims, &bounds(&[&anchored::queue_name(1, 0)])),
@@ -112,8 +126,10 @@ mod tests {
 
     #[test]
     fn the_progress_of_a_deleted_queue_claims_nothing() {
-        let claims =
-            Claims::from([(Claimant::Queue(anchored::queue_name(1, 0)), set(&[(0, END)]))]);
+        let claims = Claims::from([(
+            Claimant::Queue(anchored::queue_name(1, 0)),
+            set(&[(0, END)]),
+        )]);
         assert_eq!(needed_offsets(&claims, &bounds(&[])), set(&[]));
     }
 }

@@ -75,7 +75,10 @@ pub struct ClaimsReport {
 impl ClaimsReport {
     pub(crate) fn new(
         image: Arc<Image>,
-        FindClaims { partitions, mqtt_topics }: FindClaims,
+        FindClaims {
+            partitions,
+            mqtt_topics,
+        }: FindClaims,
     ) -> ClaimsReport {
         ClaimsReport {
             image,
@@ -123,7 +126,10 @@ impl ClaimsReport {
             return;
         }
         let (topic, index) = partition;
-        let metadata = self.image.topic_by_id(topic).and_then(|topic| topic.partition(index));
+        let metadata = self
+            .image
+            .topic_by_id(topic)
+            .and_then(|topic| topic.partition(index));
         let may_be_truncated = metadata
             .zip(epoch)
             .is_some_and(|(metadata, epoch)| metadata.election_state.may_be_truncated_after(epoch));
@@ -140,7 +146,11 @@ impl ClaimsReport {
         epoch: LeaderEpoch,
         required_end: Option<Offset>,
     ) {
-        self.shards.push(ReportedShard { partition, epoch, required_end });
+        self.shards.push(ReportedShard {
+            partition,
+            epoch,
+            required_end,
+        });
     }
 
     /// Builds the response to the leader that has requested the claims (the offsets that readers have not finished).
@@ -150,7 +160,12 @@ impl ClaimsReport {
         let deadline = Deadline::after(ACKNOWLEDGEMENT_TIMEOUT);
         let has_mqtt = !self.requested_mqtt_partitions().is_empty();
         let mut shards = Vec::new();
-        for ReportedShard { partition, epoch, required_end } in self.shards {
+        for ReportedShard {
+            partition,
+            epoch,
+            required_end,
+        } in self.shards
+        {
             // Only MQTT's shards copy records, so other requests need not wait.
             let is_covered = match required_end.filter(|_| has_mqtt) {
                 Some(required_end) => {
@@ -167,6 +182,9 @@ impl ClaimsReport {
             let ranges = offsets.iter().map(|range| (range.start.0, range.end.0));
             (partition, claimant, ranges.collect())
         };
-        NodeClaims { shards, claims: self.claims.into_iter().map(encode).collect() }
+        NodeClaims {
+            shards,
+            claims: self.claims.into_iter().map(encode).collect(),
+        }
     }
 }

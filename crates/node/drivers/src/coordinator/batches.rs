@@ -49,22 +49,35 @@ mod tests {
 
     /// The sizes are in KiB.
     fn check(sizes: &[usize], large_record: LargeRecord, is_whole: bool) -> Vec<usize> {
-        let record =
-            |kib: &usize| CoordinatorRecord { key: vec![0], value: Some(vec![0; kib << 10]) };
+        let record = |kib: &usize| CoordinatorRecord {
+            key: vec![0],
+            value: Some(vec![0; kib << 10]),
+        };
         let records = Vec::from_iter(sizes.iter().map(record));
-        let together =
-            if is_whole { |_: &[u8], _: &[u8]| true } else { |_: &[u8], _: &[u8]| false };
-        split_into_batches(&records, large_record, together).map(<[_]>::len).collect()
+        let together = if is_whole {
+            |_: &[u8], _: &[u8]| true
+        } else {
+            |_: &[u8], _: &[u8]| false
+        };
+        split_into_batches(&records, large_record, together)
+            .map(<[_]>::len)
+            .collect()
     }
 
     #[test]
     fn the_large_reply_of_an_actor_stays_with_the_state_before_it() {
-        assert_eq!(check(&[1, 900, 1, 1], LargeRecord::JoinsBatch, false), [2, 2]);
+        assert_eq!(
+            check(&[1, 900, 1, 1], LargeRecord::JoinsBatch, false),
+            [2, 2]
+        );
     }
 
     #[test]
     fn a_record_that_fills_a_batch_begins_one() {
-        assert_eq!(check(&[200, 960, 960, 1, 1], LargeRecord::BeginsBatch, false), [1, 1, 1, 2]);
+        assert_eq!(
+            check(&[200, 960, 960, 1, 1], LargeRecord::BeginsBatch, false),
+            [1, 1, 1, 2]
+        );
     }
 
     #[test]

@@ -39,14 +39,21 @@ impl<M: Machine> Coordinator<M> {
                 let index = partition.id().index;
                 let epoch = partition.leader_epoch();
                 let is_leader = partition.is_leader();
-                if shards.get(&index).is_some_and(|shard| is_leader && shard.epoch == epoch) {
+                if shards
+                    .get(&index)
+                    .is_some_and(|shard| is_leader && shard.epoch == epoch)
+                {
                     continue;
                 }
 
                 old_shards.extend(shards.remove(&index));
                 if is_leader {
                     let partition = partition.clone();
-                    let shard = Arc::new(Shard { partition, epoch, state: Mutex::default() });
+                    let shard = Arc::new(Shard {
+                        partition,
+                        epoch,
+                        state: Mutex::default(),
+                    });
                     shards.insert(index, shard.clone());
                     new_shards.push(shard);
                 }
@@ -69,7 +76,10 @@ impl<M: Machine> Coordinator<M> {
         let coordinator = self.clone();
         self.env.supervisor.spawn(async move {
             coordinator.quorum.announce_version().await;
-            for shard in shards.into_iter().filter(|shard| !shard.state.lock().has_resigned) {
+            for shard in shards
+                .into_iter()
+                .filter(|shard| !shard.state.lock().has_resigned)
+            {
                 coordinator.load_shard(shard);
             }
         });

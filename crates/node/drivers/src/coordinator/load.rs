@@ -64,7 +64,9 @@ pub(super) fn replay<M: Machine>(
 
         let bytes = slice.load().map_err(|error| error.to_string())?;
         if bytes.is_empty() {
-            return Err(format!("nothing can be read at offset {offset}, below the log end {end}"));
+            return Err(format!(
+                "nothing can be read at offset {offset}, below the log end {end}"
+            ));
         }
 
         for batch in batches(&bytes) {
@@ -78,7 +80,11 @@ pub(super) fn replay<M: Machine>(
                 continue;
             }
 
-            let producer = if batch.header.attributes.is_transactional() { producer } else { None };
+            let producer = if batch.header.attributes.is_transactional() {
+                producer
+            } else {
+                None
+            };
             let unpacked = batch
                 .uncompressed_records(BATCH_BYTES_MAX)
                 .map_err(|error| format!("batch at {}: {error}", batch.header.base_offset))?;

@@ -41,7 +41,9 @@ impl Delays {
         let mut count = HiddenCount::default();
         // A closed log that is empty need not be opened.
         if partition.delays_delivery()
-            && partition.closed_log_offsets().is_none_or(|(start, end)| start < end)
+            && partition
+                .closed_log_offsets()
+                .is_none_or(|(start, end)| start < end)
         {
             let waiting_result = self.count_waiting(partition, bytes_left, &mut count.waiting);
             let hidden_result =
@@ -63,7 +65,9 @@ impl Delays {
     pub(crate) fn report_deleted_topic(&self, topic: &Topic) {
         let mut bytes_left = DELETED_BYTES_MAX;
         for partition in topic.local_partitions() {
-            let Some(worker) = self.worker_of(&partition) else { continue };
+            let Some(worker) = self.worker_of(&partition) else {
+                continue;
+            };
             let mut waiting = 0;
             let result = self.count_waiting(&partition, &mut bytes_left, &mut waiting);
             if let Some(DelaySchedule { timers, .. }) = &*worker.schedule.lock() {
@@ -95,19 +99,31 @@ impl Delays {
         bytes_left: &mut usize,
         waiting: &mut i64,
     ) -> Result<(), ScheduleError> {
-        let worker = self.worker_of(partition).ok_or(ScheduleError::Interrupted)?;
-        let timers = worker.schedule.lock().as_ref().map(|schedule| schedule.timers.clone());
+        let worker = self
+            .worker_of(partition)
+            .ok_or(ScheduleError::Interrupted)?;
+        let timers = worker
+            .schedule
+            .lock()
+            .as_ref()
+            .map(|schedule| schedule.timers.clone());
         let timers = timers.ok_or(ScheduleError::Interrupted)?;
 
         // The schedule knows the ranges with delayed records only up to `scanned_end`. Everything after that has to be read too.
         let unread = timers.scanned_end()..partition.high_watermark();
-        let scanned_ranges =
-            timers.waiting_ranges().map(|range| range.start..range.end.min(unread.start));
-        for range in scanned_ranges.chain([unread.clone()]).filter(|range| !range.is_empty()) {
+        let scanned_ranges = timers
+            .waiting_ranges()
+            .map(|range| range.start..range.end.min(unread.start));
+        for range in scanned_ranges
+            .chain([unread.clone()])
+            .filter(|range| !range.is_empty())
+        {
             for_each_hidden_batch_limited(partition, range.clone(), bytes_left, |batch| {
                 if !is_aborted(partition, &batch.header)? {
                     for_each_hidden_record(batch, |hidden| {
-                        let HiddenRecord::Waiting(timer, _) = hidden else { return };
+                        let HiddenRecord::Waiting(timer, _) = hidden else {
+                            return;
+                        };
                         if range.contains(&timer.offset) && timers.is_waiting(timer) {
                             *waiting += 1;
                         }

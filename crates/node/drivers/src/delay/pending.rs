@@ -60,12 +60,19 @@ fn append_change_for_user(
         let entry = scan::read_entry(partition, original_offset).ok()??;
         owner_of(&entry.record())
     };
-    if !schedule.timers.pending.is_within_user_limit(change, &owner, owner_at) {
+    if !schedule
+        .timers
+        .pending
+        .is_within_user_limit(change, &owner, owner_at)
+    {
         return Err(PendingMessageError::UserLimitReached);
     }
 
     let offset = schedule.append_change(change, record)?;
-    schedule.timers.pending.charge_to_user(change, offset, &owner);
+    schedule
+        .timers
+        .pending
+        .charge_to_user(change, offset, &owner);
     Ok(offset)
 }
 
@@ -86,8 +93,11 @@ impl Delays {
             let entry =
                 scan::extract_entry(&batch, Offset::ZERO).ok_or(PendingMessageError::NotWaiting)?;
             if let Some(is_same) = is_same {
-                for offset in
-                    schedule.timers.pending.half_offsets_newest_first().take(DEDUPLICATION_WINDOW)
+                for offset in schedule
+                    .timers
+                    .pending
+                    .half_offsets_newest_first()
+                    .take(DEDUPLICATION_WINDOW)
                 {
                     let open_half = scan::read_entry(partition, offset)?;
                     if open_half.is_some_and(|half| is_same(&half.record(), &entry.record())) {
@@ -135,7 +145,10 @@ impl Delays {
                     .map(drop);
             }
 
-            match pending.recent_outcome(offset).ok_or(PendingMessageError::NotWaiting)? {
+            match pending
+                .recent_outcome(offset)
+                .ok_or(PendingMessageError::NotWaiting)?
+            {
                 earlier if earlier == outcome => Ok(()),
                 earlier => Err(PendingMessageError::AlreadyEnded(earlier)),
             }
@@ -201,7 +214,8 @@ impl Delays {
         &self,
         partition: &Arc<Partition>,
     ) -> Result<DelayedBacklog, PendingMessageError> {
-        self.with_schedule(partition, |schedule, _| Ok(schedule.discard()?)).await
+        self.with_schedule(partition, |schedule, _| Ok(schedule.discard()?))
+            .await
     }
 
     /// The partitions with half records (uncommitted transactional messages) that are due for a check with their producer.
@@ -229,17 +243,26 @@ impl Delays {
             let mut bytes = 0;
             while due.len() < CHECKS_PER_CALL_MAX
                 && bytes < CHECK_BYTES_MAX
-                && let Some(FiringKey { original_offset: offset, .. }) =
-                    schedule.timers.pending.next_check().filter(|key| key.due_time <= now)
-            {
-                schedule
+                && let Some(FiringKey {
+                    original_offset: offset,
+                    ..
+                }) = schedule
                     .timers
                     .pending
-                    .postpone_check(FiringKey { due_time: next_check, original_offset: offset });
+                    .next_check()
+                    .filter(|key| key.due_time <= now)
+            {
+                schedule.timers.pending.postpone_check(FiringKey {
+                    due_time: next_check,
+                    original_offset: offset,
+                });
                 match scan::read_entry(partition, offset) {
                     Ok(Some(entry)) => {
                         bytes += entry.bytes.len();
-                        due.push((entry, schedule.timers.pending.check_count(offset).unwrap_or(0)));
+                        due.push((
+                            entry,
+                            schedule.timers.pending.check_count(offset).unwrap_or(0),
+                        ));
                     }
                     // The log no longer has the record, so it can never be committed.
                     Ok(None) => {
@@ -275,7 +298,9 @@ impl Delays {
     ) -> Result<(), PendingMessageError> {
         self.with_schedule(partition, move |schedule, _| {
             keys.into_iter().try_for_each(|key| {
-                schedule.append_change(PendingMessageChange::Checked(key), None).map(drop)
+                schedule
+                    .append_change(PendingMessageChange::Checked(key), None)
+                    .map(drop)
             })
         })
         .await
@@ -314,7 +339,11 @@ impl Delays {
         dead_letters.add(Some(&entry.record()));
         let batch = dead_letters.finish().0.build().map_err(unavailable)?;
         // The ACLs that deny reading the source have to cover the copy before it exists.
-        self.replicas.node.protect_copies(&id.topic, &topic.name).await.map_err(unavailable)?;
+        self.replicas
+            .node
+            .protect_copies(&id.topic, &topic.name)
+            .await
+            .map_err(unavailable)?;
         // An earlier attempt may have written this dead letter, so the topic's leader looks for a duplicate.
         let duplicates = replicas::DuplicateSearch::Recent;
         // All these dead letters go to partition 0 of the topic.
@@ -322,7 +351,8 @@ impl Delays {
             .write_dead_letters(&topic, 0, batch, duplicates)
             .await
             .map_err(unavailable)?;
-        self.end_half_record(partition, entry.offset, HalfOutcome::DeadLettered, |_| true).await
+        self.end_half_record(partition, entry.offset, HalfOutcome::DeadLettered, |_| true)
+            .await
     }
 
     /// Runs `work` on a partition's schedule of delayed and transactional messages. Then waits until the replicas have acknowledged all changes to that schedule, so that a failover cannot undo the outcome.
@@ -333,9 +363,14 @@ impl Delays {
         + Send
         + 'static,
     ) -> Result<T, PendingMessageError> {
-        let UncommittedOutcome { outcome, changes_end, epoch } =
-            self.with_schedule_uncommitted(partition, work).await?;
-        wait_for_acks(partition, changes_end, epoch).await.map_err(unavailable)?;
+        let UncommittedOutcome {
+            outcome,
+            changes_end,
+            epoch,
+        } = self.with_schedule_uncommitted(partition, work).await?;
+        wait_for_acks(partition, changes_end, epoch)
+            .await
+            .map_err(unavailable)?;
         outcome
     }
 
@@ -347,7 +382,9 @@ impl Delays {
         + Send
         + 'static,
     ) -> Result<UncommittedOutcome<T>, PendingMessageError> {
-        let worker = self.worker_of(partition).filter(|worker| worker.is_current());
+        let worker = self
+            .worker_of(partition)
+            .filter(|worker| worker.is_current());
         let worker = worker.ok_or_else(|| unavailable("this node does not run them"))?;
         // A busy partition takes one thread, however many requests wait for it.
         let permit = worker.request_lock.clone().lock_owned().await;
@@ -362,7 +399,11 @@ impl Delays {
             };
             let outcome = work(schedule, &worker.partition);
             worker.update_next_check(schedule);
-            Ok(UncommittedOutcome { outcome, changes_end: schedule.changes_end(), epoch })
+            Ok(UncommittedOutcome {
+                outcome,
+                changes_end: schedule.changes_end(),
+                epoch,
+            })
         });
         task.await.map_err(unavailable)?
     }

@@ -64,7 +64,9 @@ pub(super) fn read_entry(
     // Reads exactly one batch.
     let slice = log.read(offset, Offset::MAX, 0);
     // Report any damage, which starts its repair.
-    let batch_bytes = slice.inspect_err(|error| _ = partition.report_read_error(error))?.load()?;
+    let batch_bytes = slice
+        .inspect_err(|error| _ = partition.report_read_error(error))?
+        .load()?;
     Batch::parse(&batch_bytes)
         .and_then(|batch| batch.check_crc())
         .map_err(|_| ScheduleError::UnreadableOffset(offset))?;
@@ -75,7 +77,11 @@ pub(super) fn read_entry(
 pub(super) fn extract_entry(batch: &Bytes, offset: Offset) -> Option<Entry> {
     let mut window = RecordWindow::empty_at(offset);
     window.add_batch(&Batch::parse(batch).ok()?, batch).ok()?;
-    window.entries.into_iter().next().filter(|entry| entry.offset == offset)
+    window
+        .entries
+        .into_iter()
+        .next()
+        .filter(|entry| entry.offset == offset)
 }
 
 /// Whether the batch belongs to an aborted transaction.
@@ -87,9 +93,12 @@ pub(super) fn is_aborted(
         return Ok(false);
     }
     let last_offset = header.last_offset();
-    let aborted = partition.log()?.aborted_transactions(last_offset, last_offset.next())?;
-    let mut of_producer =
-        aborted.iter().filter(|transaction| Some(transaction.producer_id) == header.producer_id);
+    let aborted = partition
+        .log()?
+        .aborted_transactions(last_offset, last_offset.next())?;
+    let mut of_producer = aborted
+        .iter()
+        .filter(|transaction| Some(transaction.producer_id) == header.producer_id);
     Ok(of_producer.any(|transaction| {
         (transaction.first_offset..=transaction.marker_offset).contains(&last_offset)
     }))
@@ -148,7 +157,11 @@ pub(super) fn for_each_hidden_batch_limited(
                 return Err(error.into());
             }
             Err(ReadError::Quarantined { damage, .. }) if partition.is_lost(&damage) => {
-                log_damage(partition, damage.start_offset..damage.end_offset, &damage.what);
+                log_damage(
+                    partition,
+                    damage.start_offset..damage.end_offset,
+                    &damage.what,
+                );
                 offset = damage.end_offset;
                 continue;
             }

@@ -96,12 +96,22 @@ fn find_last_snapshot(
 
 /// The offset ranges that delayed delivery no longer needs. They are in the part of the log that `timers` has read. They have neither a waiting delayed record nor an open half record (an uncommitted transactional message).
 fn unneeded_ranges_of(timers: &DelayTimers) -> Vec<std::ops::Range<Offset>> {
-    let halves = timers.pending.half_offsets_newest_first().map(|offset| offset..offset.next());
+    let halves = timers
+        .pending
+        .half_offsets_newest_first()
+        .map(|offset| offset..offset.next());
     let waiting = log::OffsetSet::from_iter(
-        timers.waiting_ranges().filter(|range| !range.is_empty()).chain(halves),
+        timers
+            .waiting_ranges()
+            .filter(|range| !range.is_empty())
+            .chain(halves),
     );
     let scanned = Offset::ZERO..timers.scanned_end();
-    if scanned.is_empty() { Vec::new() } else { waiting.gaps(&scanned).collect() }
+    if scanned.is_empty() {
+        Vec::new()
+    } else {
+        waiting.gaps(&scanned).collect()
+    }
 }
 
 impl DelaySchedule {
@@ -187,8 +197,10 @@ impl DelaySchedule {
     ///
     /// That is so if a waiting record holds the log start back, and the last snapshot does not reach `end`. A snapshot shows the gaps between waiting records, which can be deleted.
     pub fn plan_snapshot(&mut self, end: Offset) -> bool {
-        let snapshot_end =
-            self.snapshot.as_ref().map_or(Offset::ZERO, |(timers, _)| timers.scanned_end());
+        let snapshot_end = self
+            .snapshot
+            .as_ref()
+            .map_or(Offset::ZERO, |(timers, _)| timers.scanned_end());
         let is_worth_it =
             self.first_waiting_offset() < end && snapshot_end < end.min(self.timers.scanned_end());
         if is_worth_it {
@@ -210,7 +222,9 @@ impl DelaySchedule {
         change: PendingMessageChange,
         record: Option<&Record<'_>>,
     ) -> Result<Offset, PendingMessageError> {
-        let DelaySchedule { partition, timers, .. } = self;
+        let DelaySchedule {
+            partition, timers, ..
+        } = self;
         if !timers.pending.has_capacity_for(change) {
             return Err(PendingMessageError::PartitionLimitReached);
         }
@@ -237,10 +251,17 @@ impl DelaySchedule {
     ///
     /// Returns whether the replicas have acknowledged all checkpoints, which are the hidden records that say which timers have fired.
     pub fn catch_up(&mut self) -> Result<bool, ScheduleError> {
-        let DelaySchedule { partition, timers, handled_count, .. } = self;
+        let DelaySchedule {
+            partition,
+            timers,
+            handled_count,
+            ..
+        } = self;
         let is_acknowledged =
             partition.ack_outcome(self.checkpoints_end, self.epoch) == Some(Ok(()));
-        let last_stable = partition.log()?.last_stable_offset(partition.high_watermark());
+        let last_stable = partition
+            .log()?
+            .last_stable_offset(partition.high_watermark());
         let unread = timers.scanned_end()..last_stable;
         self.bytes_since_snapshot +=
             scan::for_each_delayed_record(partition, unread, |timer, _, batch| {
@@ -259,7 +280,11 @@ impl DelaySchedule {
 
         // The offset of the first open half record (uncommitted transactional message) may advance only once the changes that led to it are acknowledged. Under load, the latest change never is. So first try the value from an earlier call.
         let latest = (
-            timers.pending.oldest_half_offset().unwrap_or(last_stable).min(last_stable),
+            timers
+                .pending
+                .oldest_half_offset()
+                .unwrap_or(last_stable)
+                .min(last_stable),
             self.changes_end,
         );
         for (first_half, changes_end) in [self.next_first_half_offset, latest] {
@@ -278,8 +303,15 @@ impl DelaySchedule {
             scan::for_each_delayed_record(&self.partition, range, |timer, _, _| visit(timer))
                 .map(drop)
         })?;
-        let bytes = self.timers.bytes_below(Offset::MAX).try_into().unwrap_or(i64::MAX);
-        Ok(DelayedBacklog { count: count + i64::try_from(self.in_flight).unwrap_or(0), bytes })
+        let bytes = self
+            .timers
+            .bytes_below(Offset::MAX)
+            .try_into()
+            .unwrap_or(i64::MAX);
+        Ok(DelayedBacklog {
+            count: count + i64::try_from(self.in_flight).unwrap_or(0),
+            bytes,
+        })
     }
 
     /// Discards all delayed records that are not due yet, by appending a checkpoint that says that they are done. Returns their count and size.
@@ -377,9 +409,11 @@ impl DelaySchedule {
         self.handled_count += selected.len();
         self.in_flight += selected.len();
         let mut remaining = selected.as_slice();
-        while let Some(batch) =
-            build_next_batch(&mut remaining, action, self.partition.new_record_timestamp())
-        {
+        while let Some(batch) = build_next_batch(
+            &mut remaining,
+            action,
+            self.partition.new_record_timestamp(),
+        ) {
             self.append_checkpoint_batch(&batch?)?;
         }
         Ok(())
@@ -398,7 +432,9 @@ impl DelaySchedule {
 
         let mut last_denial = None;
         for SelectedTimer { content, .. } in due {
-            let Some(author) = content.author().and_then(RecordAuthor::decode) else { continue };
+            let Some(author) = content.author().and_then(RecordAuthor::decode) else {
+                continue;
+            };
             if let Some(denial) = author.denying_acl(&config.security, image.policy(), topic) {
                 content.postpone(now);
                 last_denial = Some(denial);

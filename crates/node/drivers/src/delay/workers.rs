@@ -89,7 +89,12 @@ impl Delays {
             step_permits: Semaphore::new(CONCURRENCY_MAX),
             load_permits: Semaphore::new(CONCURRENCY_MAX),
         };
-        Delays { replicas, drops, context: Arc::new(context), workers: Mutex::default() }
+        Delays {
+            replicas,
+            drops,
+            context: Arc::new(context),
+            workers: Mutex::default(),
+        }
     }
 
     /// If `topic` has delayed delivery, starts a worker for each partition that this node now leads, and ends the workers of partitions that it no longer leads. A mirror's partition gets none, because it only copies its source's log.
@@ -103,27 +108,35 @@ impl Delays {
             .into_iter()
             .filter(|partition| partition.is_leader() && !partition.is_mirror())
         {
-            self.workers.lock().entry((topic.id, partition.id().index)).or_insert_with(|| {
-                let worker = Arc::new(DelayWorker {
-                    context: self.context.clone(),
-                    epoch: partition.leader_epoch(),
-                    partition,
-                    schedule: Mutex::default(),
-                    wakeup: Notify::new(),
-                    request_lock: Arc::default(),
-                    // No transactional message is due for a check with its producer yet.
-                    next_check_ms: i64::MAX.into(),
+            self.workers
+                .lock()
+                .entry((topic.id, partition.id().index))
+                .or_insert_with(|| {
+                    let worker = Arc::new(DelayWorker {
+                        context: self.context.clone(),
+                        epoch: partition.leader_epoch(),
+                        partition,
+                        schedule: Mutex::default(),
+                        wakeup: Notify::new(),
+                        request_lock: Arc::default(),
+                        // No transactional message is due for a check with its producer yet.
+                        next_check_ms: i64::MAX.into(),
+                    });
+                    let mut task = JoinSet::supervised(&self.context.env.supervisor);
+                    task.spawn(worker.clone().run());
+                    WorkerHandle {
+                        worker,
+                        _task: task,
+                    }
                 });
-                let mut task = JoinSet::supervised(&self.context.env.supervisor);
-                task.spawn(worker.clone().run());
-                WorkerHandle { worker, _task: task }
-            });
         }
     }
 
     /// Ends the workers of partitions that were deleted or have a new leader epoch.
     pub(crate) fn stop_outdated_workers(&self) {
-        self.workers.lock().retain(|_, handle| handle.worker.is_current());
+        self.workers
+            .lock()
+            .retain(|_, handle| handle.worker.is_current());
     }
 
     /// Serves a DeleteRecords request: deletes all records below `before`, or without it all acknowledged records. Fails if one of them still waits for its delayed delivery. The caller checks the topic's `cleanup.policy`.
@@ -151,7 +164,13 @@ impl Delays {
 
     pub(super) fn worker_of(&self, partition: &Partition) -> Option<Arc<DelayWorker>> {
         let id = partition.id();
-        Some(self.workers.lock().get(&(id.topic_id, id.index))?.worker.clone())
+        Some(
+            self.workers
+                .lock()
+                .get(&(id.topic_id, id.index))?
+                .worker
+                .clone(),
+        )
     }
 
     /// The offset below which retention may delete as far as delayed delivery is concerned: no record below it still waits for its delivery time. It is at most the high watermark.
@@ -163,13 +182,18 @@ impl Delays {
         }
         if partition.is_mirror() {
             // The source cluster deletes no waiting record, so a mirror may delete what its source has.
-            return partition.mirror_source_start().max(log.log_start()).min(high_watermark);
+            return partition
+                .mirror_source_start()
+                .max(log.log_start())
+                .min(high_watermark);
         }
         // Without a loaded schedule, as on a follower, nothing may go. A follower deletes only what its leader has deleted.
         let first_waiting = self
             .worker_of(partition)
             .and_then(|worker| Some(worker.schedule.lock().as_ref()?.first_waiting_offset()));
-        first_waiting.map_or(log.log_start(), |first_waiting| first_waiting.min(high_watermark))
+        first_waiting.map_or(log.log_start(), |first_waiting| {
+            first_waiting.min(high_watermark)
+        })
     }
 
     /// The offsets of a partition that delayed delivery still needs, so that retention has to keep them. That is everything from the first waiting record on, except for some gaps. Those are the ranges without waiting records in the last acknowledged snapshot of the timers.
@@ -215,14 +239,20 @@ impl Delays {
         let image = self.replicas.node.image();
         let id = partition.id();
         // Records move only while all replicas are in sync. One that lacks the moved record could lose it in an unclean election.
-        let metadata = image.topic_by_id(id.topic_id).and_then(|topic| topic.partition(id.index));
+        let metadata = image
+            .topic_by_id(id.topic_id)
+            .and_then(|topic| topic.partition(id.index));
         let may_move = metadata.is_some_and(metadata::PartitionImage::is_fully_in_sync)
-            && log.config().tiering.is_some_and(|tiering| tiering.is_uploading);
+            && log
+                .config()
+                .tiering
+                .is_some_and(|tiering| tiering.is_uploading);
 
         if let Some(worker) = self.worker_of(partition).filter(|_| may_move) {
             // The upload would take the sealed segments, and also the active one if retention has expired it.
-            let uploadable_end =
-                log.active_base_offset().max(log.preview_retention(partition.high_watermark())?.0);
+            let uploadable_end = log
+                .active_base_offset()
+                .max(log.preview_retention(partition.high_watermark())?.0);
             let blocked_bytes = log.size_of_segments(first_waiting..uploadable_end);
             if worker
                 .schedule
@@ -239,16 +269,22 @@ impl Delays {
     /// Rejects the deletion of the records below `end` if a backup is being finished, or if one of them still waits for its delayed delivery.
     fn check_deletion(&self, partition: &Partition, end: Offset) -> Result<(), OffsetError> {
         if self.replicas.are_deletions_blocked() {
-            return Err(OffsetError::Unavailable("a backup is being finished".to_owned()));
+            return Err(OffsetError::Unavailable(
+                "a backup is being finished".to_owned(),
+            ));
         }
         if !partition.delays_delivery() {
             return Ok(());
         }
 
         // Without a loaded schedule, nobody knows which records wait. The client gets a retriable error.
-        let worker = self.worker_of(partition).ok_or(PartitionError::HighWatermarkUnknown)?;
+        let worker = self
+            .worker_of(partition)
+            .ok_or(PartitionError::HighWatermarkUnknown)?;
         let mut schedule = worker.schedule.lock();
-        let schedule = schedule.as_mut().ok_or(PartitionError::HighWatermarkUnknown)?;
+        let schedule = schedule
+            .as_mut()
+            .ok_or(PartitionError::HighWatermarkUnknown)?;
         schedule.catch_up().map_err(|_| PartitionError::Offline)?;
         match schedule.first_waiting_offset() {
             first if first < end => Err(OffsetError::Undelivered { first }),
@@ -271,8 +307,10 @@ impl DelayWorker {
     async fn run(self: Arc<DelayWorker>) {
         let mut last_error = String::new();
         // A closed, empty log need not be opened, so this waits for its first record or a request.
-        while let Some((_, end)) =
-            self.partition.closed_log_offsets().filter(|(start, end)| start == end)
+        while let Some((_, end)) = self
+            .partition
+            .closed_log_offsets()
+            .filter(|(start, end)| start == end)
         {
             let watched = [(self.partition.clone(), end)];
             tokio::select! {
@@ -304,11 +342,13 @@ impl DelayWorker {
     async fn load_and_deliver(
         self: &Arc<DelayWorker>,
     ) -> Result<std::convert::Infallible, ScheduleError> {
-        self.run_blocking(&self.context.load_permits, DelayWorker::load_schedule).await?;
+        self.run_blocking(&self.context.load_permits, DelayWorker::load_schedule)
+            .await?;
         loop {
             let watched = [(self.partition.clone(), self.partition.high_watermark())];
-            let (next_due, record_count) =
-                self.run_blocking(&self.context.step_permits, DelayWorker::run_step).await?;
+            let (next_due, record_count) = self
+                .run_blocking(&self.context.step_permits, DelayWorker::run_step)
+                .await?;
             // Each step costs a sync, so records that become due during this pause share one.
             env::clock::sleep(if record_count < BUSY_STEP_RECORDS {
                 STEP_PAUSE
@@ -347,7 +387,10 @@ impl DelayWorker {
     /// Stores in `next_check_ms` when the next half record (an uncommitted transactional message) is due for a check with its producer.
     pub(super) fn update_next_check(&self, schedule: &DelaySchedule) {
         let next = schedule.timers.pending.next_check();
-        self.next_check_ms.store(next.map_or(i64::MAX, |key| key.due_time.0), Ordering::Relaxed);
+        self.next_check_ms.store(
+            next.map_or(i64::MAX, |key| key.due_time.0),
+            Ordering::Relaxed,
+        );
     }
 
     /// Runs `work` on a blocking thread, once one of `permits` is free. Those limit how many partitions do such work at a time.
@@ -358,12 +401,16 @@ impl DelayWorker {
     ) -> Result<T, ScheduleError> {
         let _permit = permits.acquire().await;
         let worker = self.clone();
-        env::blocking(move || work(&worker)).await.map_err(|_| ScheduleError::Interrupted)?
+        env::blocking(move || work(&worker))
+            .await
+            .map_err(|_| ScheduleError::Interrupted)?
     }
 
     /// Sleeps until the wall time `due`, or for ever without one. Wakes regularly, because the wall clock may jump.
     async fn sleep_until(&self, due: Option<Timestamp>) {
-        let Some(due) = due else { return std::future::pending().await };
+        let Some(due) = due else {
+            return std::future::pending().await;
+        };
         while let Ok(remaining_ms @ 1..) = u64::try_from(due.ms_since(self.now())) {
             env::clock::sleep(Duration::from_millis(remaining_ms).min(CLOCK_CHECK_INTERVAL)).await;
         }

@@ -31,7 +31,12 @@ impl GroupCluster {
     ) -> GroupCluster {
         let names = config.group_consumer_assignors.iter();
         let assignors = names.filter_map(|name| Assignor::from_name(name)).collect();
-        GroupCluster { quorum, settings, assignors, migration: config.group_consumer_migration }
+        GroupCluster {
+            quorum,
+            settings,
+            assignors,
+            migration: config.group_consumer_migration,
+        }
     }
 }
 
@@ -82,15 +87,25 @@ impl Topics for ImageTopics {
     fn topic_info(&self, name: &str) -> Option<AssignorTopicInfo> {
         let topic = self.0.topic(name)?;
         let partitions = i32::try_from(topic.partitions.len()).ok()?;
-        Some(AssignorTopicInfo { id: topic.id.0.into_bytes(), partitions })
+        Some(AssignorTopicInfo {
+            id: topic.id.0.into_bytes(),
+            partitions,
+        })
     }
 
     fn is_mirrored(&self, topic: &str) -> bool {
-        self.0.topic(topic).is_some_and(|topic| topic.mirror.is_some())
+        self.0
+            .topic(topic)
+            .is_some_and(|topic| topic.mirror.is_some())
     }
 
     fn topic_name(&self, id: [u8; 16]) -> Option<Arc<str>> {
-        Some(self.0.topic_by_id(TopicId(Uuid::from_bytes(id)))?.name.clone())
+        Some(
+            self.0
+                .topic_by_id(TopicId(Uuid::from_bytes(id)))?
+                .name
+                .clone(),
+        )
     }
 
     fn leader_epoch(&self, topic: &str, partition: i32) -> Option<LeaderEpoch> {
@@ -98,9 +113,9 @@ impl Topics for ImageTopics {
     }
 
     fn last_recovery_epoch(&self, topic: &str, partition: i32) -> LeaderEpoch {
-        self.0
-            .topic(topic)
-            .map_or(LeaderEpoch::ZERO, |topic| last_truncation_epoch(&self.0, topic.id, partition))
+        self.0.topic(topic).map_or(LeaderEpoch::ZERO, |topic| {
+            last_truncation_epoch(&self.0, topic.id, partition)
+        })
     }
 
     fn last_share_state_recovery_epoch(&self, group: &str) -> LeaderEpoch {
@@ -109,6 +124,10 @@ impl Topics for ImageTopics {
 
     /// Leaves out the broker's own topics, as clients do that match a pattern themselves.
     fn topic_names(&self) -> Box<dyn Iterator<Item = &str> + '_> {
-        Box::new(self.0.topic_names().filter(|name| !replicas::topics::is_internal(name)))
+        Box::new(
+            self.0
+                .topic_names()
+                .filter(|name| !replicas::topics::is_internal(name)),
+        )
     }
 }

@@ -32,10 +32,16 @@ impl Groups {
         mut topics: Vec<FetchedTopic>,
         scope: FetchScope,
     ) -> Result<Vec<FetchedTopic>, GroupError> {
-        let Groups { coordinator, replicas } = self;
+        let Groups {
+            coordinator,
+            replicas,
+        } = self;
         let image = replicas.node.image();
         let mut suspect_positions = Vec::new();
-        for FetchedTopic { topic, partitions, .. } in &topics {
+        for FetchedTopic {
+            topic, partitions, ..
+        } in &topics
+        {
             suspect_positions.extend(
                 partitions
                     .iter()
@@ -52,17 +58,29 @@ impl Groups {
         let shard = coordinator
             .shard_of(group)
             .filter(|shard| is_for_consumer && !shard.partition().is_under_min_isr());
-        for FetchedTopic { topic, partitions, .. } in &mut topics {
+        for FetchedTopic {
+            topic, partitions, ..
+        } in &mut topics
+        {
             for fetched in partitions {
-                let Some(LogPosition { topic: topic_id, partition: index, .. }) =
-                    position_to_validate(&image, topic, fetched)
+                let Some(LogPosition {
+                    topic: topic_id,
+                    partition: index,
+                    ..
+                }) = position_to_validate(&image, topic, fetched)
                 else {
                     continue;
                 };
                 // `validations` has one entry for each suspect offset, in the same order.
                 let valid_position = validations.next().and_then(PositionValidation::position);
-                let Some(stored) = &mut fetched.offset else { continue };
-                let Some(LogPosition { offset: valid_offset, .. }) = valid_position else {
+                let Some(stored) = &mut fetched.offset else {
+                    continue;
+                };
+                let Some(LogPosition {
+                    offset: valid_offset,
+                    ..
+                }) = valid_position
+                else {
                     if is_for_consumer {
                         return Err(GroupError::CoordinatorLoadInProgress);
                     }
@@ -84,7 +102,9 @@ impl Groups {
 
                 if let Some(shard) = &shard {
                     coordinator.update_machine(shard, |machine, _, _| {
-                        machine.correct_offset(group, topic, index, stored, &corrected).into()
+                        machine
+                            .correct_offset(group, topic, index, stored, &corrected)
+                            .into()
                     });
                 }
                 *stored = corrected;
@@ -109,8 +129,14 @@ impl Groups {
         let Some(offsets_partition) = coordinator_partition(&image, OFFSETS_TOPIC, group) else {
             return Ok(false);
         };
-        let coordinator = offsets_partition.leader.ok_or("the group has no coordinator")?;
-        let request = UsedBeforeRecovery { group: group.to_owned(), topic, recovery_epoch };
+        let coordinator = offsets_partition
+            .leader
+            .ok_or("the group has no coordinator")?;
+        let request = UsedBeforeRecovery {
+            group: group.to_owned(),
+            topic,
+            recovery_epoch,
+        };
         node.link()
             .call(coordinator, &request, NODE_TIMEOUT)
             .await

@@ -43,8 +43,9 @@ impl Queues {
         name: &str,
         partition: &Partition,
     ) -> Option<log::OffsetSet> {
-        let queue =
-            self.find_open_queue(name, queue_id(partition)).filter(|queue| queue.is_current())?;
+        let queue = self
+            .find_open_queue(name, queue_id(partition))
+            .filter(|queue| queue.is_current())?;
         queue.with_machine(|machine| machine.unfinished_ranges().collect())
     }
 
@@ -60,7 +61,10 @@ impl Queues {
             return Ok(Vec::new());
         }
 
-        let request = [QueueState::empty(QueueId { topic: queue.topic.0.into_bytes(), partition })];
+        let request = [QueueState::empty(QueueId {
+            topic: queue.topic.0.into_bytes(),
+            partition,
+        })];
         // Each priority level has its own progress, and skips the records of the others. So a record is done once it is done in all.
         let mut done_in_all = Vec::from([Offset::ZERO..Offset(i64::MAX)]);
         for name in progress_names(queue) {
@@ -68,7 +72,10 @@ impl Queues {
                 .call_coordinator_with_retries(&name, StateOperation::Summarize, &request)
                 .await?;
             // Take the leader epoch from the summary. The full state from another broker does not include it.
-            let leader_epoch = states.first().map(|state| state.leader_epoch).unwrap_or_default();
+            let leader_epoch = states
+                .first()
+                .map(|state| state.leader_epoch)
+                .unwrap_or_default();
             // The summary has no ranges. Read them only if records after the start offset are done.
             if states.iter().any(|state| state.done > 0) {
                 // An open without a leader epoch only reads the state, and does not fence the queue's leader.
@@ -80,16 +87,18 @@ impl Queues {
             let QueueState { start, ranges, .. } = states.pop().unwrap_or_default();
             // After a truncation of the log, only the partition's leader can tell which offsets now belong to new records. It does so when it opens the queue.
             let image = self.node.image();
-            let metadata =
-                image.topic_by_id(queue.topic).and_then(|topic| topic.partition(partition));
+            let metadata = image
+                .topic_by_id(queue.topic)
+                .and_then(|topic| topic.partition(partition));
             if metadata.is_some_and(|metadata| {
                 metadata.election_state.may_be_truncated_after(leader_epoch)
             }) {
                 return Ok(Vec::new());
             }
 
-            let done_ranges =
-                ranges.into_iter().filter(|range| range.progress == RecordDeliveryState::Done);
+            let done_ranges = ranges
+                .into_iter()
+                .filter(|range| range.progress == RecordDeliveryState::Done);
             let done = start
                 .map(|start| Offset::ZERO..start)
                 .into_iter()
@@ -117,15 +126,24 @@ impl Queues {
                 }
             });
             let checks = futures_util::stream::iter(Vec::from_iter(checks));
-            checks.for_each_concurrent(CONCURRENT_TRIM_CHECKS, |check| check).await;
+            checks
+                .for_each_concurrent(CONCURRENT_TRIM_CHECKS, |check| check)
+                .await;
         }
     }
 
     /// Opens all priority levels of a partition's AMQP queue, and counts the undelivered records below the log start offset as dropped. `None` if there is no such queue, or it cannot be opened.
     async fn count_trimmed_records(self: Arc<Queues>, partition: Arc<Partition>) -> Option<()> {
-        let queue = self.node.image().topology().queue_of(partition.id().topic_id)?.clone();
+        let queue = self
+            .node
+            .image()
+            .topology()
+            .queue_of(partition.id().topic_id)?
+            .clone();
         let open = |name| DirectQueue::open(self.clone(), name, &partition);
-        let levels = try_join_all(Vec::from_iter(progress_names(&queue).map(open))).await.ok()?;
+        let levels = try_join_all(Vec::from_iter(progress_names(&queue).map(open)))
+            .await
+            .ok()?;
         DirectQueue::skip_deleted(&levels);
 
         Some(())
@@ -140,7 +158,10 @@ fn intersect(
     let mut intersection = Vec::new();
     for other in others {
         let first = ranges.partition_point(|range| range.end <= other.start);
-        for range in ranges[first..].iter().take_while(|range| range.start < other.end) {
+        for range in ranges[first..]
+            .iter()
+            .take_while(|range| range.start < other.end)
+        {
             intersection.push(range.start.max(other.start)..range.end.min(other.end));
         }
     }

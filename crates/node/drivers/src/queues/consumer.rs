@@ -125,7 +125,10 @@ impl QueueConsumer {
 
     /// Ends any fetch that is waiting, and returns the sequence number of the new one.
     pub(super) fn begin_fetch(&self) -> usize {
-        let sequence = self.fetch_sequence.fetch_add(1, Ordering::AcqRel).wrapping_add(1);
+        let sequence = self
+            .fetch_sequence
+            .fetch_add(1, Ordering::AcqRel)
+            .wrapping_add(1);
         self.wakeup.notify_waiters();
         sequence
     }
@@ -138,7 +141,9 @@ impl QueueConsumer {
         let config = self.queue_config();
         let slots = std::mem::take(&mut *self.slots.lock());
         for queue in slots.into_values().filter_map(|slot| slot.queue) {
-            queue.update_machine(&config, |machine| machine.release_all(&self.name, now, &config));
+            queue.update_machine(&config, |machine| {
+                machine.release_all(&self.name, now, &config)
+            });
             queue.remove_consumer(&self.wakeup);
         }
     }
@@ -149,7 +154,8 @@ impl QueueConsumer {
         id: QueueId,
         acknowledgements: &[AcknowledgedRange],
     ) -> impl Future<Output = Result<(), SettleError>> + Send + use<> {
-        self.driver.await_stored(self.apply_acknowledgements(id, acknowledgements))
+        self.driver
+            .await_stored(self.apply_acknowledgements(id, acknowledgements))
     }
 
     pub(super) fn queue_config(&self) -> QueueConfig {
@@ -164,17 +170,31 @@ impl QueueConsumer {
     ) -> Result<(Arc<LeaderQueue>, u64), SettleError> {
         // Fails unless this broker leads the partition.
         self.leader_partition(id)?;
-        if acknowledgements.iter().any(|(_, kind)| *kind == AcknowledgeType::Renew)
-            && !self.driver.node.group_settings(&self.group).queue.renew_enabled
+        if acknowledgements
+            .iter()
+            .any(|(_, kind)| *kind == AcknowledgeType::Renew)
+            && !self
+                .driver
+                .node
+                .group_settings(&self.group)
+                .queue
+                .renew_enabled
         {
             return Err(SettleError::RenewalDisabled);
         }
 
-        let first_offset =
-            acknowledgements.first().map_or(Offset::ZERO, |(offsets, _)| offsets.start);
+        let first_offset = acknowledgements
+            .first()
+            .map_or(Offset::ZERO, |(offsets, _)| offsets.start);
         let not_acquired = NotAcquired(first_offset);
-        let queue = self.slots.lock().get(&id).and_then(|slot| slot.queue.clone());
-        let queue = queue.filter(|queue| queue.is_current()).ok_or(not_acquired)?;
+        let queue = self
+            .slots
+            .lock()
+            .get(&id)
+            .and_then(|slot| slot.queue.clone());
+        let queue = queue
+            .filter(|queue| queue.is_current())
+            .ok_or(not_acquired)?;
 
         let now = self.driver.node.env.clock.monotonic();
         let config = self.queue_config();
@@ -192,17 +212,27 @@ impl QueueConsumer {
     pub(super) fn open_subscribed_queues(&self) -> Vec<OpenedQueue> {
         let mut slots = self.slots.lock();
         let subscribed = slots.iter_mut().filter(|(_, slot)| slot.is_subscribed);
-        subscribed.map(|(&id, slot)| (id, self.open_queue(id, slot))).collect()
+        subscribed
+            .map(|(&id, slot)| (id, self.open_queue(id, slot)))
+            .collect()
     }
 
     /// Returns a queue that the consumer has subscribed to. Opens it if it is not open.
     pub(super) fn open_subscribed_queue(&self, id: QueueId) -> OpenOutcome {
-        self.slots.lock().get_mut(&id).map_or(Ok(None), |slot| self.open_queue(id, slot))
+        self.slots
+            .lock()
+            .get_mut(&id)
+            .map_or(Ok(None), |slot| self.open_queue(id, slot))
     }
 
     /// Makes each open queue check whether its stored state was reset.
     pub(super) fn verify_queues(&self) {
-        for queue in self.slots.lock().values().filter_map(|slot| slot.queue.as_ref()) {
+        for queue in self
+            .slots
+            .lock()
+            .values()
+            .filter_map(|slot| slot.queue.as_ref())
+        {
             queue.force_write();
         }
     }
@@ -213,10 +243,14 @@ impl QueueConsumer {
     fn open_queue(&self, id: QueueId, slot: &mut QueueSlot) -> OpenOutcome {
         self.leave_if_closed(slot);
         let partition = self.leader_partition(id)?;
-        let join =
-            || self.driver.join_queue(&self.group, self.style, id, partition, self.wakeup.clone());
+        let join = || {
+            self.driver
+                .join_queue(&self.group, self.style, id, partition, self.wakeup.clone())
+        };
         let queue = slot.queue.get_or_insert_with(join);
-        let version = *slot.required_version.get_or_insert_with(|| queue.force_write());
+        let version = *slot
+            .required_version
+            .get_or_insert_with(|| queue.force_write());
         Ok(queue.has_stored(version).then(|| queue.clone()))
     }
 
@@ -233,7 +267,10 @@ impl QueueConsumer {
         if self.driver.node.is_cut_off_from_quorum() {
             return Err(PartitionError::NotLeader);
         }
-        self.driver.replicas.topic(TopicRef::Id(topic_id(id.topic)))?.leader_partition(id.partition)
+        self.driver
+            .replicas
+            .topic(TopicRef::Id(topic_id(id.topic)))?
+            .leader_partition(id.partition)
     }
 }
 

@@ -34,7 +34,11 @@ impl Queues {
             let name = coordinators::queue::keyed::group_of(&group.id);
             Some((name.to_owned(), group.dead_letter_error.lock().clone()?))
         };
-        self.open_groups.lock().values().filter_map(failure_of).collect()
+        self.open_groups
+            .lock()
+            .values()
+            .filter_map(failure_of)
+            .collect()
     }
 }
 
@@ -47,13 +51,19 @@ impl QueueGroup {
             let mut has_written = false;
             for queue in self.current_queues() {
                 let dead_ranges = queue.with_machine(|machine| {
-                    machine.dead_ranges().take(DEAD_RANGES_PER_BATCH_MAX).collect::<Vec<_>>()
+                    machine
+                        .dead_ranges()
+                        .take(DEAD_RANGES_PER_BATCH_MAX)
+                        .collect::<Vec<_>>()
                 });
                 let Some(dead_ranges) = dead_ranges.filter(|dead_ranges| !dead_ranges.is_empty())
                 else {
                     continue;
                 };
-                match self.write_dead_letter_batch(driver, &queue, dead_ranges).await {
+                match self
+                    .write_dead_letter_batch(driver, &queue, dead_ranges)
+                    .await
+                {
                     Ok(()) => has_written = true,
                     Err(error) => failure = Some(error.to_string()),
                 }
@@ -69,7 +79,9 @@ impl QueueGroup {
 
             // There is no pause after a failure while another queue makes progress.
             let failure = if has_written { None } else { failure };
-            backoff.after_attempt(&self.id, "write dead letters", failure).await;
+            backoff
+                .after_attempt(&self.id, "write dead letters", failure)
+                .await;
         }
     }
 
@@ -88,17 +100,20 @@ impl QueueGroup {
         let uses_leases = self.consumer_style() == ConsumerStyle::Leases;
 
         // Whether the configured topic would show records to users who may not read them.
-        let would_leak_records = settings.dead_letter_topic.as_ref().is_some_and(|configured| {
-            let config = driver.node.config();
-            let image = driver.node.image();
-            security::AccessDecision::dead_letters_leak_source(
-                &config.security,
-                image.policy().acls(),
-                group,
-                &queue.partition.id().topic,
-                configured,
-            )
-        });
+        let would_leak_records = settings
+            .dead_letter_topic
+            .as_ref()
+            .is_some_and(|configured| {
+                let config = driver.node.config();
+                let image = driver.node.image();
+                security::AccessDecision::dead_letters_leak_source(
+                    &config.security,
+                    image.policy().acls(),
+                    group,
+                    &queue.partition.id().topic,
+                    configured,
+                )
+            });
 
         let destination = match &settings.dead_letter_topic {
             Some(configured) if !(would_leak_records && uses_leases) => Some(configured.clone()),
@@ -117,7 +132,10 @@ impl QueueGroup {
             let topic = driver.replicas.dead_letter_topic(&name, creation).await?;
             // Each source partition has a fixed partition in the dead-letter topic.
             let partition = queue.id.partition % i32::try_from(topic.partition_count())?.max(1);
-            let end = driver.replicas.dead_letter_end_offset(&topic, partition).await?;
+            let end = driver
+                .replicas
+                .dead_letter_end_offset(&topic, partition)
+                .await?;
             // If this attempt fails with an unknown outcome, the next looks for its duplicates from this end offset on.
             target = Some((topic, partition, DuplicateSearch::Since(end)));
         }
@@ -159,21 +177,30 @@ impl QueueGroup {
             let (batch, covered_ranges) = building.await?;
             dead_ranges = covered_ranges;
 
-            let earlier = *queue.possible_dead_letters.lock().get_or_insert(since_current_end);
-            driver.replicas.write_dead_letters(&topic, partition, batch, earlier).await?;
-        }
-
-        queue.update_machine(&driver.queue_config(&self.id, self.consumer_style()), |machine| {
-            for range in &dead_ranges {
-                machine.mark_dead_lettered(&range.offsets);
-            }
-            // After a successful write, the next one need not look for duplicates. The exception is records that already waited when this leader took over. An earlier leader may have written any of those, so keep looking until none is left.
-            let is_drained = machine.dead_ranges().next().is_none();
-            queue
+            let earlier = *queue
                 .possible_dead_letters
                 .lock()
-                .take_if(|earlier| is_drained || matches!(earlier, DuplicateSearch::Since(_)));
-        });
+                .get_or_insert(since_current_end);
+            driver
+                .replicas
+                .write_dead_letters(&topic, partition, batch, earlier)
+                .await?;
+        }
+
+        queue.update_machine(
+            &driver.queue_config(&self.id, self.consumer_style()),
+            |machine| {
+                for range in &dead_ranges {
+                    machine.mark_dead_lettered(&range.offsets);
+                }
+                // After a successful write, the next one need not look for duplicates. The exception is records that already waited when this leader took over. An earlier leader may have written any of those, so keep looking until none is left.
+                let is_drained = machine.dead_ranges().next().is_none();
+                queue
+                    .possible_dead_letters
+                    .lock()
+                    .take_if(|earlier| is_drained || matches!(earlier, DuplicateSearch::Since(_)));
+            },
+        );
         Ok(())
     }
 }
@@ -214,12 +241,20 @@ fn build_dead_letter_batch(
             Err(PartitionReadError::Downloading(_)) if Some(offset) != first_offset => break,
             // A new leader may not serve the offset yet. Then there is no batch, which is a failure.
             fetched => {
-                let records = fetched?.slice.load().map_err(|error| storage_error(&error))?;
-                builder.add_copies(&records).map_err(|error| storage_error(&error))?;
+                let records = fetched?
+                    .slice
+                    .load()
+                    .map_err(|error| storage_error(&error))?;
+                builder
+                    .add_copies(&records)
+                    .map_err(|error| storage_error(&error))?;
             }
         }
     }
 
     let (batch, covered_ranges) = builder.finish();
-    Ok((batch.build().map_err(|error| storage_error(&error))?, covered_ranges))
+    Ok((
+        batch.build().map_err(|error| storage_error(&error))?,
+        covered_ranges,
+    ))
 }

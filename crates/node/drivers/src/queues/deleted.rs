@@ -24,14 +24,19 @@ impl Queues {
     /// Remembers the offset ranges of a deleted topic and the backlog of its open queues (share partitions), before its files go. A background task later reports the undelivered messages as dropped.
     pub(crate) fn record_deleted_topic(&self, topic: &Topic) {
         let id = topic.id.0.into_bytes();
-        let leader_partitions =
-            topic.local_partitions().into_iter().filter(|partition| partition.is_leader());
+        let leader_partitions = topic
+            .local_partitions()
+            .into_iter()
+            .filter(|partition| partition.is_leader());
         let log_ranges = leader_partitions.map(|partition| {
             (
                 partition.id().index,
                 partition.log_start().0,
                 // The high watermark to checkpoint is valid even if the log is not open.
-                partition.high_watermark().max(partition.high_watermark_to_checkpoint()).0,
+                partition
+                    .high_watermark()
+                    .max(partition.high_watermark_to_checkpoint())
+                    .0,
             )
         });
         let log_ranges = Vec::from_iter(log_ranges.filter(|(_, start, end)| start < end));
@@ -42,8 +47,15 @@ impl Queues {
 
         let mut backlogs = BTreeMap::new();
         for group in self.open_groups.lock().values() {
-            for queue in group.queues.lock().values().filter(|queue| queue.id.topic == id) {
-                let Some(offsets) = log_range_of(&log_ranges, queue.id.partition) else { continue };
+            for queue in group
+                .queues
+                .lock()
+                .values()
+                .filter(|queue| queue.id.topic == id)
+            {
+                let Some(offsets) = log_range_of(&log_ranges, queue.id.partition) else {
+                    continue;
+                };
                 let count_backlog = |machine: &SharePartition| {
                     let in_flight = machine.count_in_flight(offsets.start);
                     let unread = (offsets.end - machine.end_offset().max(offsets.start)).max(0);
@@ -79,8 +91,9 @@ impl Queues {
         let mut backlogs = Vec::new();
         for shard in self.coordinator.shards() {
             shard.with_machine(|machine| {
-                let queues =
-                    machine.backlogs(topic.0.into_bytes(), |index| log_range_of(log_ranges, index));
+                let queues = machine.backlogs(topic.0.into_bytes(), |index| {
+                    log_range_of(log_ranges, index)
+                });
                 // A group may have a queue for each record key. Those without a backlog are left out.
                 let reported =
                     queues.filter(|&(name, _, count)| count > 0 || keyed::key_of(name).is_none());
@@ -120,16 +133,24 @@ impl Queues {
         amqp_queue: Option<Arc<topology::Queue>>,
     ) {
         let image = self.node.image();
-        let state_partitions =
-            image.topic(SHARE_STATE_TOPIC).into_iter().flat_map(|topic| &topic.partitions);
+        let state_partitions = image
+            .topic(SHARE_STATE_TOPIC)
+            .into_iter()
+            .flat_map(|topic| &topic.partitions);
         let leaders =
             BTreeSet::from_iter(state_partitions.filter_map(|partition| partition.leader));
 
-        let request =
-            CountStoredBacklogs { topic: deleted.id, log_ranges: deleted.log_ranges.clone() };
+        let request = CountStoredBacklogs {
+            topic: deleted.id,
+            log_ranges: deleted.log_ranges.clone(),
+        };
         let other_leaders = leaders.into_iter().filter(|leader| *leader != self.node.id);
         let calls = other_leaders.map(|node| self.node.link().call(node, &request, NODE_TIMEOUT));
-        let remote_backlogs = join_all(Vec::from_iter(calls)).await.into_iter().flatten().flatten();
+        let remote_backlogs = join_all(Vec::from_iter(calls))
+            .await
+            .into_iter()
+            .flatten()
+            .flatten();
 
         for (name, partition, count) in
             remote_backlogs.chain(self.stored_backlogs(deleted.id, &deleted.log_ranges))
@@ -140,7 +161,14 @@ impl Queues {
 
         let report = |consumer_kind, group: &str, partition, count| {
             let reason = DropReason::TopicDeleted;
-            self.delays.drops.report(consumer_kind, group, &deleted.name, partition, reason, count);
+            self.delays.drops.report(
+                consumer_kind,
+                group,
+                &deleted.name,
+                partition,
+                reason,
+                count,
+            );
         };
 
         // An exclusive queue (it has an owner) or an auto-delete one that was consumed. Its topic ends with it.
@@ -151,8 +179,12 @@ impl Queues {
         for &(partition, start, end) in &deleted.log_ranges {
             // An AMQP queue has one progress for each priority level. Each covers all offsets, so the largest count is reported. A level that was never opened has finished nothing.
             let level_names = amqp_queue.iter().flat_map(|queue| progress_names(queue));
-            let counts = level_names
-                .map(|name| deleted.backlogs.remove(&(name, partition)).unwrap_or(end - start));
+            let counts = level_names.map(|name| {
+                deleted
+                    .backlogs
+                    .remove(&(name, partition))
+                    .unwrap_or(end - start)
+            });
             let count = counts.max().unwrap_or(0);
             if is_temporary {
                 record_temporary_queue_drop(&deleted.name, count);
@@ -163,7 +195,12 @@ impl Queues {
 
         // The rest belongs to groups and MQTT's shared subscriptions.
         for ((name, partition), count) in &deleted.backlogs {
-            report(consumer_kind_of(name), keyed::group_of(name), *partition, *count);
+            report(
+                consumer_kind_of(name),
+                keyed::group_of(name),
+                *partition,
+                *count,
+            );
         }
     }
 }
@@ -172,9 +209,17 @@ impl Queues {
 /// alert.
 fn record_temporary_queue_drop(topic: &str, message_count: i64) {
     let detail = "an exclusive or auto-delete queue has ended";
-    let details =
-        activity::drops::DropDetails { topic: Some(topic), partition_offset: None, detail };
-    activity::drops::record("", "queue_ended", message_count.try_into().unwrap_or(0), details);
+    let details = activity::drops::DropDetails {
+        topic: Some(topic),
+        partition_offset: None,
+        detail,
+    };
+    activity::drops::record(
+        "",
+        "queue_ended",
+        message_count.try_into().unwrap_or(0),
+        details,
+    );
 }
 
 /// The offsets that a partition of a deleted topic had.

@@ -38,11 +38,17 @@ impl DirectQueue {
         };
         let mut consumer = QueueConsumer::new(driver, name, ConsumerId::default());
         consumer.style = ConsumerStyle::Direct;
-        consumer.subscribe(id).map_err(|_| PartitionError::NotLeader)?;
+        consumer
+            .subscribe(id)
+            .map_err(|_| PartitionError::NotLeader)?;
 
         loop {
             if let Some(queue) = consumer.open_subscribed_queue(id)? {
-                return Ok(DirectQueue { config: consumer.queue_config(), consumer, queue });
+                return Ok(DirectQueue {
+                    config: consumer.queue_config(),
+                    consumer,
+                    queue,
+                });
             }
             consumer.wakeup.notified().await;
         }
@@ -56,7 +62,9 @@ impl DirectQueue {
 
     /// Calls `change` with the queue's state machine, and returns its result. Changes are stored soon.
     pub fn update<T: Default>(&self, change: impl FnOnce(&mut SharePartition) -> T) -> T {
-        self.queue.update_machine(&self.config, change).unwrap_or_default()
+        self.queue
+            .update_machine(&self.config, change)
+            .unwrap_or_default()
     }
 
     /// Skips offsets at which the log has no record, and counts those that were deleted as dropped. For a caller inside [`DirectQueue::update`].

@@ -22,8 +22,14 @@ impl QueueGroup {
         let log_start = drop_counts.log_start;
         // These drops come one by one, so their log lines are rate-limited.
         let frequent_drops = [
-            (DropReason::Compaction, std::mem::take(&mut drop_counts.compacted)),
-            (DropReason::DeliveryLimit, std::mem::take(&mut drop_counts.over_delivery_limit)),
+            (
+                DropReason::Compaction,
+                std::mem::take(&mut drop_counts.compacted),
+            ),
+            (
+                DropReason::DeliveryLimit,
+                std::mem::take(&mut drop_counts.over_delivery_limit),
+            ),
         ];
         let is_log_suppressed = now < drop_counts.quiet_until;
         if !is_log_suppressed && frequent_drops.iter().any(|&(_, count)| count > 0) {
@@ -61,11 +67,22 @@ impl QueueGroup {
         let consumer_kind = self.consumer_kind();
         let group = keyed::group_of(&self.id);
         let topic = &*queue.partition.id().topic;
-        driver.delays.drops.report(consumer_kind, group, topic, queue.id.partition, reason, count);
+        driver.delays.drops.report(
+            consumer_kind,
+            group,
+            topic,
+            queue.id.partition,
+            reason,
+            count,
+        );
     }
 
     /// The kind of consumer that this group serves, for the counts of dropped messages.
     fn consumer_kind(&self) -> ConsumerKind {
-        if self.is_amqp_queue { ConsumerKind::Queue } else { consumer_kind_of(&self.id) }
+        if self.is_amqp_queue {
+            ConsumerKind::Queue
+        } else {
+            consumer_kind_of(&self.id)
+        }
     }
 }

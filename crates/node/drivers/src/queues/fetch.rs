@@ -61,7 +61,11 @@ struct FetchAttempt<'a> {
 }
 
 pub(super) fn isolation_of(settings: &QueueSettings) -> Isolation {
-    if settings.read_committed { Isolation::Committed } else { Isolation::ClientUncommitted }
+    if settings.read_committed {
+        Isolation::Committed
+    } else {
+        Isolation::ClientUncommitted
+    }
 }
 
 impl QueueConsumer {
@@ -85,8 +89,13 @@ impl QueueConsumer {
                 .collect();
             let config = self.queue_config();
             let isolation = isolation_of(&driver.node.group_settings(&self.group).queue);
-            let mut attempt =
-                FetchAttempt { consumer: self, config, isolation, limits, acquired_bytes: 0 };
+            let mut attempt = FetchAttempt {
+                consumer: self,
+                config,
+                isolation,
+                limits,
+                acquired_bytes: 0,
+            };
             if !is_last_attempt && !attempt.has_min_bytes(&queues) {
                 // Acquire nothing yet, but report failures.
                 queues.retain(|(_, queue_result)| queue_result.is_err());
@@ -96,7 +105,9 @@ impl QueueConsumer {
             // A read that waits for a download from tiered storage is no failure. The download ends the wait below.
             let downloading: Vec<_> = fetched
                 .extract_if(.., |(_, outcome)| {
-                    outcome.as_ref().is_err_and(PartitionReadError::is_waiting_for_bucket)
+                    outcome
+                        .as_ref()
+                        .is_err_and(PartitionReadError::is_waiting_for_bucket)
                 })
                 .collect();
             let downloads: FuturesUnordered<_> = downloading
@@ -106,7 +117,10 @@ impl QueueConsumer {
                 .collect();
 
             // As in a plain fetch, a partition that does not exist does not end the wait.
-            if is_last_attempt || !fetched.iter().all(|(_, outcome)| is_unknown_partition(outcome))
+            if is_last_attempt
+                || !fetched
+                    .iter()
+                    .all(|(_, outcome)| is_unknown_partition(outcome))
             {
                 return fetched;
             }
@@ -131,7 +145,9 @@ fn is_unknown_partition(outcome: &Result<AcquiredBatches, PartitionReadError>) -
 
 /// The queues among these that are loaded and verified.
 fn ready_queues(queues: &[OpenedQueue]) -> impl Iterator<Item = &Arc<LeaderQueue>> {
-    queues.iter().filter_map(|(_, queue_result)| queue_result.as_ref().ok()?.as_ref())
+    queues
+        .iter()
+        .filter_map(|(_, queue_result)| queue_result.as_ref().ok()?.as_ref())
 }
 
 impl FetchAttempt<'_> {
@@ -152,7 +168,10 @@ impl FetchAttempt<'_> {
             Some(fetched.map_or(bytes_min, |fetched| fetched.bytes_available))
         };
         bytes_min <= 1
-            || ready_queues(queues).filter_map(available_bytes).sum::<usize>() >= bytes_min
+            || ready_queues(queues)
+                .filter_map(available_bytes)
+                .sum::<usize>()
+                >= bytes_min
     }
 
     /// The first offset at or after `from` that the queue can offer this consumer.
@@ -193,18 +212,26 @@ impl FetchAttempt<'_> {
         let read_guard = queue.read_lock.lock().await;
         let mut cursor = Offset::ZERO;
         for _ in 0..SCANS_MAX {
-            let Some(from) = self.next_offset(queue, cursor) else { return Ok(()) };
+            let Some(from) = self.next_offset(queue, cursor) else {
+                return Ok(());
+            };
             let batches = match self.scan_batches(&queue.partition, from).await {
                 // The records were deleted. An empty batch at the log start makes the queue skip them.
                 Err(PartitionReadError::OutOfRange { start, .. }) if from < start => {
-                    vec![ScannedBatch { offsets: start..start, region: None, missing_records: 0 }]
+                    vec![ScannedBatch {
+                        offsets: start..start,
+                        region: None,
+                        missing_records: 0,
+                    }]
                 }
                 // This broker has become a follower, and truncated its log.
                 Err(PartitionReadError::OutOfRange { .. }) => return Ok(()),
                 other => other?,
             };
 
-            let Some(last) = batches.last() else { return Ok(()) };
+            let Some(last) = batches.last() else {
+                return Ok(());
+            };
             if !queue.is_current() {
                 return Ok(());
             }
@@ -216,7 +243,9 @@ impl FetchAttempt<'_> {
                 self.acquire_batches(queue, machine, from, batches, acquired);
             });
             // Counts the bytes in the partition's metrics.
-            queue.partition.count_consumed(self.acquired_bytes - bytes_before);
+            queue
+                .partition
+                .count_consumed(self.acquired_bytes - bytes_before);
         }
 
         drop(read_guard);
@@ -234,7 +263,11 @@ impl FetchAttempt<'_> {
     ) -> Result<Vec<ScannedBatch>, PartitionReadError> {
         let scan = BatchScan {
             from,
-            records_max: self.limits.allowance.remaining().min(self.config.acquired_max),
+            records_max: self
+                .limits
+                .allowance
+                .remaining()
+                .min(self.config.acquired_max),
             bytes_max: self.limits.bytes_max.saturating_sub(self.acquired_bytes),
             at_least_one: self.acquired_bytes == 0,
             isolation: self.isolation,
@@ -265,10 +298,18 @@ impl FetchAttempt<'_> {
         batches: Vec<ScannedBatch>,
         acquired: &mut AcquiredBatches,
     ) {
-        let time_and_config = (self.consumer.driver.node.env.clock.monotonic(), &self.config);
+        let time_and_config = (
+            self.consumer.driver.node.env.clock.monotonic(),
+            &self.config,
+        );
         let consumer_id = &self.consumer.name;
         let budget = &mut self.limits.allowance;
-        for ScannedBatch { offsets, region, missing_records } in batches {
+        for ScannedBatch {
+            offsets,
+            region,
+            missing_records,
+        } in batches
+        {
             // Compaction leaves gaps between batches.
             queue.skip_missing(machine, offset..offsets.start);
             offset = offsets.end;
@@ -300,7 +341,11 @@ impl FetchAttempt<'_> {
             let Some(region) = region else { continue };
             self.acquired_bytes += region.len;
             // Adjacent batches are sent as one region of the file.
-            match acquired.regions.last_mut().filter(|last| last.is_followed_by(&region)) {
+            match acquired
+                .regions
+                .last_mut()
+                .filter(|last| last.is_followed_by(&region))
+            {
                 Some(last) => last.len += region.len,
                 None => acquired.regions.push(region),
             }

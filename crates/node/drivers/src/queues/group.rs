@@ -83,7 +83,12 @@ impl QueueGroup {
 
     /// The queues that are open and still led by this broker.
     pub(super) fn current_queues(&self) -> Vec<Arc<LeaderQueue>> {
-        self.queues.lock().values().filter(|queue| queue.is_current()).cloned().collect()
+        self.queues
+            .lock()
+            .values()
+            .filter(|queue| queue.is_current())
+            .cloned()
+            .collect()
     }
 
     /// Closes some of the group's queues (share partitions), and wakes its task, which removes them. Their consumers open them anew.

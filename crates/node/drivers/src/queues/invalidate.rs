@@ -20,7 +20,9 @@ impl Queues {
         operation: StateOperation,
         queues: &[QueueState],
     ) -> Result<Vec<QueueState>, GroupError> {
-        let outcome = self.call_coordinator_with_retries(group, operation, queues).await;
+        let outcome = self
+            .call_coordinator_with_retries(group, operation, queues)
+            .await;
         let request = InvalidateQueues {
             group: group.to_owned(),
             queues: queues
@@ -32,7 +34,9 @@ impl Queues {
         self.invalidate_queues(&request);
 
         let image = self.node.image();
-        let others = image.brokers().filter(|broker| !broker.fenced && broker.id != self.node.id);
+        let others = image
+            .brokers()
+            .filter(|broker| !broker.fenced && broker.id != self.node.id);
         let calls = others.map(|other| self.node.link().call(other.id, &request, NODE_TIMEOUT));
         // Failures are ignored. A leader that misses this finds out when its next write is fenced.
         futures_util::future::join_all(Vec::from_iter(calls)).await;
@@ -43,7 +47,11 @@ impl Queues {
     ///
     /// A group can have a queue for each record key. With `includes_keyed`, this drops those too.
     pub(crate) fn invalidate_queues(&self, request: &InvalidateQueues) {
-        let InvalidateQueues { group, queues, includes_keyed } = request;
+        let InvalidateQueues {
+            group,
+            queues,
+            includes_keyed,
+        } = request;
         let is_affected =
             |name: &str| name == group || (*includes_keyed && keyed::group_of(name) == group);
         let affected: Vec<_> = self
@@ -56,7 +64,10 @@ impl Queues {
 
         let ids = queues
             .iter()
-            .map(|&(topic, partition)| QueueId { topic: topic.0.into_bytes(), partition })
+            .map(|&(topic, partition)| QueueId {
+                topic: topic.0.into_bytes(),
+                partition,
+            })
             .collect();
         for open_group in &affected {
             open_group.close_queues(&ids);

@@ -66,8 +66,9 @@ impl KeyIndexes {
         partition: &Arc<Partition>,
     ) -> (Arc<PartitionKeyIndex>, usize) {
         let mut indexes = self.0.lock();
-        let index =
-            indexes.entry((queue_id(partition), partition.leader_epoch())).or_insert_with(|| {
+        let index = indexes
+            .entry((queue_id(partition), partition.leader_epoch()))
+            .or_insert_with(|| {
                 Arc::new(PartitionKeyIndex {
                     partition: partition.clone(),
                     update_lock: Default::default(),
@@ -80,5 +81,8 @@ impl KeyIndexes {
 }
 
 pub(super) fn queue_id(partition: &Partition) -> QueueId {
-    QueueId { partition: partition.id().index, topic: partition.id().topic_id.0.into_bytes() }
+    QueueId {
+        partition: partition.id().index,
+        topic: partition.id().topic_id.0.into_bytes(),
+    }
 }

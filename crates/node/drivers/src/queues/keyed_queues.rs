@@ -78,13 +78,22 @@ impl Queues {
         let mut cursor = Offset::ZERO;
         let end = partition.last_stable_offset();
         let next_candidate = |from| {
-            index.keys.lock().next_candidate_offset(key, from).filter(|offset| *offset < end)
+            index
+                .keys
+                .lock()
+                .next_candidate_offset(key, from)
+                .filter(|offset| *offset < end)
         };
 
         while let Some(from) = next_candidate(cursor) {
-            let window = self.replicas.read_entries(partition, from, Isolation::Committed).await?;
-            let with_key =
-                window.entries.iter().filter(|entry| entry.record().key == Some(key.as_bytes()));
+            let window = self
+                .replicas
+                .read_entries(partition, from, Isolation::Committed)
+                .await?;
+            let with_key = window
+                .entries
+                .iter()
+                .filter(|entry| entry.record().key == Some(key.as_bytes()));
             last_offsets.extend(with_key.map(|entry| entry.offset));
             last_offsets.drain(..last_offsets.len().saturating_sub(count));
             cursor = window.offsets.end.max(from.next());
@@ -178,18 +187,27 @@ impl Queues {
     ) -> Result<(Arc<PartitionKeyIndex>, usize), PartitionReadError> {
         let (index, index_count) = self.key_indexes.get_or_create(partition);
         let end = partition.high_watermark();
-        index.groups.lock().entry(group.clone()).or_default().idle_sweeps = 0;
+        index
+            .groups
+            .lock()
+            .entry(group.clone())
+            .or_default()
+            .idle_sweeps = 0;
         let update_guard = index.update_lock.lock().await;
         let first_unindexed = || Some(index.keys.lock().end()).filter(|from| *from < end);
 
         while let Some(from) = first_unindexed() {
-            let window =
-                self.replicas.read_entries(partition, from, Isolation::Uncommitted).await?;
+            let window = self
+                .replicas
+                .read_entries(partition, from, Isolation::Uncommitted)
+                .await?;
             if window.offsets.is_empty() {
                 break;
             }
-            let records =
-                window.entries.iter().filter_map(|entry| Some((entry.offset, entry.record().key?)));
+            let records = window
+                .entries
+                .iter()
+                .filter_map(|entry| Some((entry.offset, entry.record().key?)));
             index.keys.lock().extend(records, window.offsets.end);
             index.keys.lock().shrink_to(INDEX_SPANS_MAX / index_count);
             tokio::task::coop::consume_budget().await;
@@ -208,14 +226,25 @@ impl Queues {
         id: QueueId,
         start: Offset,
     ) -> Result<(), GroupError> {
-        let request = [QueueState { start: Some(start), ..QueueState::empty(id) }];
+        let request = [QueueState {
+            start: Some(start),
+            ..QueueState::empty(id)
+        }];
         // The node with the state may not have heard of a new topic yet.
-        let states =
-            self.call_coordinator_with_retries(name, StateOperation::Reset, &request).await?;
-        if states.is_empty() { Err(GroupError::CoordinatorNotAvailable) } else { Ok(()) }
+        let states = self
+            .call_coordinator_with_retries(name, StateOperation::Reset, &request)
+            .await?;
+        if states.is_empty() {
+            Err(GroupError::CoordinatorNotAvailable)
+        } else {
+            Ok(())
+        }
     }
 }
 
 fn queue_of_first_partition(topic: TopicId) -> QueueId {
-    QueueId { topic: topic.0.into_bytes(), partition: 0 }
+    QueueId {
+        topic: topic.0.into_bytes(),
+        partition: 0,
+    }
 }

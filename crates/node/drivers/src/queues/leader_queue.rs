@@ -125,8 +125,10 @@ impl LeaderQueue {
     pub(super) fn finish_loading(&self, mut machine: SharePartition, state_epoch: i32) {
         machine.force_write();
         // The previous leader may have written dead letters for the records that still wait for one.
-        *self.possible_dead_letters.lock() =
-            machine.dead_ranges().next().map(|_| replicas::DuplicateSearch::Recent);
+        *self.possible_dead_letters.lock() = machine
+            .dead_ranges()
+            .next()
+            .map(|_| replicas::DuplicateSearch::Recent);
         let mut state = self.state.lock();
         state.machine = Some(machine);
         state.state_epoch = state_epoch;
@@ -165,7 +167,10 @@ impl LeaderQueue {
 
     /// Removes a consumer, and wakes the group's task, which closes idle queues.
     pub(super) fn remove_consumer(&self, consumer: &Arc<Notify>) {
-        self.state.lock().consumers.retain(|other| !Arc::ptr_eq(other, consumer));
+        self.state
+            .lock()
+            .consumers
+            .retain(|other| !Arc::ptr_eq(other, consumer));
         self.signals.store.notify_one();
     }
 
@@ -229,10 +234,17 @@ impl LeaderQueue {
         // The offsets fall into three parts: deleted ones up to `log_start`, compacted ones up to `cleaned_end`, and the rest.
         let clamp = |offset: Offset| offset.clamp(offsets.start, offsets.end);
         // A queue for one key cannot tell whether the records that it never reached had that key, so it does not count them.
-        let counted_end = if self.is_keyed { clamp(machine.end_offset()) } else { offsets.end };
+        let counted_end = if self.is_keyed {
+            clamp(machine.end_offset())
+        } else {
+            offsets.end
+        };
         let log_start = clamp(self.partition.log_start()).min(counted_end);
         let cleaned_end = if self.partition.config().cleanup.compact {
-            self.partition.log_if_open().and_then(|log| log.cleaned_end()).unwrap_or(counted_end)
+            self.partition
+                .log_if_open()
+                .and_then(|log| log.cleaned_end())
+                .unwrap_or(counted_end)
         } else {
             log_start
         };
@@ -242,7 +254,10 @@ impl LeaderQueue {
         self.drop_counts.lock().compacted += machine.skip(log_start..cleaned_end);
         let log = self.partition.log_if_open();
         // Retention can also free records in the middle of the log.
-        for freed in log.iter().flat_map(|log| log.removed_ranges_in(&(cleaned_end..counted_end))) {
+        for freed in log
+            .iter()
+            .flat_map(|log| log.removed_ranges_in(&(cleaned_end..counted_end)))
+        {
             self.count_deleted(machine.skip(freed.clone()), freed.end);
         }
         machine.skip(cleaned_end..offsets.end);
@@ -285,7 +300,8 @@ impl LeaderQueue {
     pub(super) fn set_stored_version(&self, version: u64) {
         let state = self.state.lock();
         let is_awaited = !self.has_stored(state.awaited_version);
-        self.stored_version.send_modify(|stored| *stored = stored.map(|_| version));
+        self.stored_version
+            .send_modify(|stored| *stored = stored.map(|_| version));
         if is_awaited {
             state.wake_consumers();
         }
@@ -302,8 +318,9 @@ impl LeaderQueue {
         if !self.has_stored(version) {
             self.signals.store_now.notify_one();
         }
-        let result =
-            receiver.wait_for(|stored| stored.is_none_or(|stored| stored >= version)).await;
+        let result = receiver
+            .wait_for(|stored| stored.is_none_or(|stored| stored >= version))
+            .await;
         result.is_ok_and(|stored| stored.is_some())
     }
 }

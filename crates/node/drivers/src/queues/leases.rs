@@ -116,7 +116,10 @@ impl Leases {
     /// Reserves `bytes` of the cache for records that another kind of queue keeps for its next deliveries. `None` if it is full.
     #[must_use]
     pub fn reserve_cache(&self, bytes: usize) -> Option<tokio::sync::OwnedSemaphorePermit> {
-        self.cache_permits.clone().try_acquire_many_owned(bytes.try_into().ok()?).ok()
+        self.cache_permits
+            .clone()
+            .try_acquire_many_owned(bytes.try_into().ok()?)
+            .ok()
     }
 
     /// Returns the subscription through which all consumers of a group lease (lock) single records of a topic. Adds these partitions to it, and restarts its idle time. Creates it if necessary, but does not keep a new one without partitions.
@@ -143,10 +146,14 @@ impl Leases {
 
         subscription.idle_sweeps.store(0, Ordering::Relaxed);
         for &partition in partitions {
-            subscription.consumer.subscribe(subscription.queue_id(partition))?;
+            subscription
+                .consumer
+                .subscribe(subscription.queue_id(partition))?;
         }
         if !partitions.is_empty() {
-            subscriptions.entry(key).or_insert_with(|| subscription.clone());
+            subscriptions
+                .entry(key)
+                .or_insert_with(|| subscription.clone());
         }
         Ok(subscription)
     }
@@ -190,7 +197,9 @@ impl Leases {
             outcome.map(|()| machine.version())
         };
         let open_queue = || {
-            let subscription = self.subscribe(group, topic_id(id.topic), &[id.partition]).ok()?;
+            let subscription = self
+                .subscribe(group, topic_id(id.topic), &[id.partition])
+                .ok()?;
             subscription.consumer.open_subscribed_queue(id).ok()?
         };
 
@@ -198,7 +207,9 @@ impl Leases {
             self.queues.find_open_queue(group, id).or_else(open_queue)
             && let Some(outcome) = queue.update_machine(&config, change)
         {
-            outcome.map(|version| (queue, version)).map_err(SettleError::from)
+            outcome
+                .map(|version| (queue, version))
+                .map_err(SettleError::from)
         } else {
             // The queue is still loading, or cannot be opened here.
             Err(PartitionError::NotLeader.into())
@@ -232,7 +243,10 @@ impl LeaseSubscription {
         // Only an empty response waits for tiered storage, because the leases of other records would run out meanwhile.
         let started = env::clock::Deadline::after(Duration::ZERO);
         loop {
-            match self.try_lease(partitions, order, lease, records_max, selector).await {
+            match self
+                .try_lease(partitions, order, lease, records_max, selector)
+                .await
+            {
                 Err(error)
                     if error.is_waiting_for_bucket() && started.elapsed() < DOWNLOAD_WAIT =>
                 {
@@ -261,11 +275,21 @@ impl LeaseSubscription {
     ) -> Result<Option<Vec<LeasedRecord>>, PartitionReadError> {
         let config = self.consumer.queue_config();
         let key = self.record_key().map(str::as_bytes);
-        let mut batch =
-            LeaseBatch { lease, selector, key, config, records_max, bytes: 0, leased: Vec::new() };
+        let mut batch = LeaseBatch {
+            lease,
+            selector,
+            key,
+            config,
+            records_max,
+            bytes: 0,
+            leased: Vec::new(),
+        };
         let queues: Vec<_> = partitions
             .iter()
-            .map(|&partition| self.consumer.open_subscribed_queue(self.queue_id(partition)))
+            .map(|&partition| {
+                self.consumer
+                    .open_subscribed_queue(self.queue_id(partition))
+            })
             .collect();
 
         let mut failure = None;
@@ -323,8 +347,9 @@ impl LeaseSubscription {
                 continue;
             };
             let mut window = RecordWindow::default();
-            for (offset, delivery_count) in
-                queue.with_machine(|machine| machine.leased_to(holder)).unwrap_or_default()
+            for (offset, delivery_count) in queue
+                .with_machine(|machine| machine.leased_to(holder))
+                .unwrap_or_default()
             {
                 if !window.offsets.contains(&offset) {
                     window = driver
@@ -354,12 +379,17 @@ impl LeaseSubscription {
             let isolation = self.isolation();
             let mut high_watermarks = Vec::new();
             for &partition in partitions {
-                let Ok(Some(queue)) = self.consumer.open_subscribed_queue(self.queue_id(partition))
+                let Ok(Some(queue)) = self
+                    .consumer
+                    .open_subscribed_queue(self.queue_id(partition))
                 else {
                     continue;
                 };
                 high_watermarks.push((queue.partition.clone(), queue.partition.high_watermark()));
-                if self.next_leasable_offset(&queue, &config, isolation).is_some() {
+                if self
+                    .next_leasable_offset(&queue, &config, isolation)
+                    .is_some()
+                {
                     return;
                 }
             }
@@ -397,8 +427,10 @@ impl LeaseSubscription {
 
             // A trim or retention may have deleted what the window holds.
             if !window.offsets.contains(&from) || from < queue.partition.log_start() {
-                window =
-                    driver.replicas.try_read_entries(&queue.partition, from, isolation).await?;
+                window = driver
+                    .replicas
+                    .try_read_entries(&queue.partition, from, isolation)
+                    .await?;
             }
             if window.offsets.is_empty() || !queue.is_current() {
                 return Ok(());
@@ -425,8 +457,12 @@ impl LeaseSubscription {
     ) -> Option<Offset> {
         let mut offset = queue.with_machine(|machine| machine.next_lease_candidate(config))??;
         if let Some(key) = self.record_key() {
-            let other_keys =
-                offset..self.consumer.driver.key_indexes.next_offset_of_key(queue, key, offset)?;
+            let other_keys = offset
+                ..self
+                    .consumer
+                    .driver
+                    .key_indexes
+                    .next_offset_of_key(queue, key, offset)?;
             offset = queue.update_machine(config, |machine| {
                 let deleted_end = other_keys.end.min(queue.partition.log_start());
                 queue.skip_missing(machine, other_keys.start..deleted_end);
@@ -443,11 +479,21 @@ impl LeaseSubscription {
     }
 
     fn queue_id(&self, partition: i32) -> QueueId {
-        QueueId { topic: self.topic.0.into_bytes(), partition }
+        QueueId {
+            topic: self.topic.0.into_bytes(),
+            partition,
+        }
     }
 
     fn isolation(&self) -> Isolation {
-        isolation_of(&self.consumer.driver.node.group_settings(&self.consumer.group).leases)
+        isolation_of(
+            &self
+                .consumer
+                .driver
+                .node
+                .group_settings(&self.consumer.group)
+                .leases,
+        )
     }
 }
 
@@ -457,7 +503,10 @@ impl LeasedRecord {
         LeasedRecord {
             partition,
             delivery_count,
-            entry: Entry { bytes: entry.bytes.to_vec().into(), ..*entry },
+            entry: Entry {
+                bytes: entry.bytes.to_vec().into(),
+                ..*entry
+            },
         }
     }
 }
@@ -502,7 +551,8 @@ impl LeaseBatch<'_> {
                         machine.lease(ordering_key, self.lease, &self.config)
                     {
                         self.bytes += entry.bytes.len();
-                        self.leased.push(LeasedRecord::copy_from(partition, delivery_count, entry));
+                        self.leased
+                            .push(LeasedRecord::copy_from(partition, delivery_count, entry));
                     }
                 }
             }

@@ -41,7 +41,9 @@ impl QueueGroup {
             for queues in loading.chunks(QUEUES_PER_OPEN_MAX) {
                 failure = self.open_queues(driver, queues).await.or(failure);
             }
-            backoff.after_attempt(&self.id, "open a queue", failure).await;
+            backoff
+                .after_attempt(&self.id, "open a queue", failure)
+                .await;
         }
     }
 
@@ -59,12 +61,16 @@ impl QueueGroup {
         let mut checked = Vec::from_iter(intact.into_iter().map(|queue| (queue, Offset::MAX)));
         let mut failure = None;
         let request = Vec::from_iter(suspect.iter().map(|queue| QueueState::empty(queue.id)));
-        let summaries =
-            driver.call_coordinator(&self.id, StateOperation::Summarize, &request).await;
+        let summaries = driver
+            .call_coordinator(&self.id, StateOperation::Summarize, &request)
+            .await;
 
         for (queue, summary) in suspect.into_iter().zip(summaries) {
             let valid_end = match summary {
-                Ok(summary) => self.truncate_invalid_progress(driver, queue, &summary).await,
+                Ok(summary) => {
+                    self.truncate_invalid_progress(driver, queue, &summary)
+                        .await
+                }
                 Err(error) => Err(error.to_string()),
             };
             match valid_end {
@@ -77,12 +83,16 @@ impl QueueGroup {
             leader_epoch: queue.epoch,
             ..QueueState::empty(queue.id)
         }));
-        let outcomes = driver.call_coordinator(&self.id, StateOperation::Open, &request).await;
+        let outcomes = driver
+            .call_coordinator(&self.id, StateOperation::Open, &request)
+            .await;
         for ((queue, valid_end), outcome) in checked.into_iter().zip(outcomes) {
             failure = match outcome {
-                Ok(state) => {
-                    self.start_queue(driver, queue, state, valid_end).await.err().or(failure)
-                }
+                Ok(state) => self
+                    .start_queue(driver, queue, state, valid_end)
+                    .await
+                    .err()
+                    .or(failure),
                 Err(error) => Some(error.to_string()),
             };
         }
@@ -103,7 +113,10 @@ impl QueueGroup {
             return Ok(Offset::MAX);
         }
 
-        let valid_end = driver.replicas.end_offset_for_epoch(&queue.partition, epoch).await;
+        let valid_end = driver
+            .replicas
+            .end_offset_for_epoch(&queue.partition, epoch)
+            .await;
         let valid_end = valid_end.map_err(|error| error.to_string())?;
         // An open without a leader epoch only reads the state, and does not fence the queue's leader.
         let state = self
@@ -112,7 +125,8 @@ impl QueueGroup {
         if let Some(start) = state.start {
             let end = state.ranges.last().map_or(start, |range| range.offsets.end);
             if end > valid_end {
-                self.truncate_progress(driver, queue, start, &state.ranges, valid_end).await?;
+                self.truncate_progress(driver, queue, start, &state.ranges, valid_end)
+                    .await?;
             }
         }
         Ok(valid_end)
@@ -149,7 +163,13 @@ impl QueueGroup {
             OffsetReset::Latest => OffsetSpec::Latest,
             OffsetReset::ByDuration(age) => {
                 let age_ms = i64::try_from(age.as_millis()).unwrap_or(i64::MAX);
-                let since_ms = driver.node.env.clock.wall_ms().saturating_sub(age_ms).max(0);
+                let since_ms = driver
+                    .node
+                    .env
+                    .clock
+                    .wall_ms()
+                    .saturating_sub(age_ms)
+                    .max(0);
                 OffsetSpec::Time(Timestamp(since_ms))
             }
         };
@@ -160,7 +180,9 @@ impl QueueGroup {
             find_start_and_log_end(&driver.replicas, partition, start, reset_to, isolation).await;
         let (mut start, log_end) = located.map_err(|error| error.to_string())?;
         if state.start.is_none() {
-            start = self.initial_start_offset(driver, queue, start, log_end).await?;
+            start = self
+                .initial_start_offset(driver, queue, start, log_end)
+                .await?;
         }
 
         let now = driver.node.env.clock.monotonic();
@@ -172,7 +194,8 @@ impl QueueGroup {
         }
 
         // The start was set too high, or the last leader wrote once more before it was fenced.
-        self.truncate_progress(driver, queue, start, &state.ranges, valid_end.min(log_end)).await?;
+        self.truncate_progress(driver, queue, start, &state.ranges, valid_end.min(log_end))
+            .await?;
         Err("the queue is ahead of its log".to_owned())
     }
 
@@ -199,11 +222,18 @@ impl QueueGroup {
 
         // Records that were deleted before a queue was declared on their topic never waited in that queue, and do not count as lost.
         let uses_existing_topic = self.is_amqp_queue
-            && image.topology().queue_of(topic).is_some_and(|amqp_queue| !amqp_queue.owns_topic);
+            && image
+                .topology()
+                .queue_of(topic)
+                .is_some_and(|amqp_queue| !amqp_queue.owns_topic);
         // A queue that has lost its state does not count deleted records either, because it cannot tell which of them it had finished.
         let ignores_deleted_records = uses_existing_topic
             || (self.is_amqp_queue && queue.state_election_epoch > LeaderEpoch::ZERO);
-        Ok(if ignores_deleted_records { start.max(queue.partition.log_start()) } else { start })
+        Ok(if ignores_deleted_records {
+            start.max(queue.partition.log_start())
+        } else {
+            start
+        })
     }
 
     /// If this is an AMQP queue that has taken over the topic of a deleted queue, returns the offset after the deleted queue's messages. It must not deliver those. Zero for any other queue.
@@ -229,8 +259,10 @@ impl QueueGroup {
         ranges: &[StateRange],
         valid_end: Offset,
     ) -> Result<(), String> {
-        let valid_ranges =
-            ranges.iter().filter(|range| range.offsets.start < valid_end).map(|range| StateRange {
+        let valid_ranges = ranges
+            .iter()
+            .filter(|range| range.offsets.start < valid_end)
+            .map(|range| StateRange {
                 offsets: range.offsets.start..range.offsets.end.min(valid_end),
                 progress: range.progress,
             });
@@ -266,10 +298,20 @@ impl QueueGroup {
         if !queue.is_current() {
             return Err("the queue is closed".to_owned());
         }
-        let reset = QueueState { start: state.start, ..QueueState::empty(queue.id) };
-        self.call_coordinator(driver, StateOperation::Reset, reset.clone()).await?;
-        let progress = QueueState { leader_epoch: queue.epoch, ranges: state.ranges, ..reset };
-        self.call_coordinator(driver, StateOperation::Write, progress).await.map(drop)
+        let reset = QueueState {
+            start: state.start,
+            ..QueueState::empty(queue.id)
+        };
+        self.call_coordinator(driver, StateOperation::Reset, reset.clone())
+            .await?;
+        let progress = QueueState {
+            leader_epoch: queue.epoch,
+            ranges: state.ranges,
+            ..reset
+        };
+        self.call_coordinator(driver, StateOperation::Write, progress)
+            .await
+            .map(drop)
     }
 
     /// Runs an operation on the stored state of one queue (share partition) at its coordinator, and returns the resulting state.
@@ -279,8 +321,13 @@ impl QueueGroup {
         operation: StateOperation,
         state: QueueState,
     ) -> Result<QueueState, String> {
-        let outcome = driver.call_coordinator(&self.id, operation, &[state]).await.pop();
-        outcome.ok_or("no answer")?.map_err(|error| error.to_string())
+        let outcome = driver
+            .call_coordinator(&self.id, operation, &[state])
+            .await
+            .pop();
+        outcome
+            .ok_or("no answer")?
+            .map_err(|error| error.to_string())
     }
 }
 
@@ -289,7 +336,9 @@ impl QueueGroup {
 /// A change of leader alone does not count, for two reasons. The check would open every idle log. And an earlier release (4a70d7a) left the old epoch on a queue that an operator reset, so the check would move its start back.
 fn may_have_lost_records(driver: &Queues, queue: &LeaderQueue, since: LeaderEpoch) -> bool {
     since < queue.epoch
-        && driver.replicas.may_be_truncated(topic_id(queue.id.topic), queue.id.partition, since)
+        && driver
+            .replicas
+            .may_be_truncated(topic_id(queue.id.topic), queue.id.partition, since)
 }
 
 /// Returns the start offset of a queue (share partition) and the end offset of its log. Without a `stored_start`, it looks up `reset_to`, and falls back to the latest offset if no record is that new.
@@ -303,17 +352,26 @@ async fn find_start_and_log_end(
     let start = match stored_start {
         Some(start) => start,
         None => {
-            let latest =
-                replicas.find_offset(&partition, OffsetSpec::Latest, isolation).await?.offset;
-            let reset_offset = replicas.find_offset(&partition, reset_to, isolation).await?.offset;
+            let latest = replicas
+                .find_offset(&partition, OffsetSpec::Latest, isolation)
+                .await?
+                .offset;
+            let reset_offset = replicas
+                .find_offset(&partition, reset_to, isolation)
+                .await?
+                .offset;
             reset_offset.or(latest).unwrap_or_default()
         }
     };
 
     // A closed log knows its offsets, and need not be opened.
-    let lookup = replicas.cold_reads.run(move || match partition.closed_log_offsets() {
-        Some((_, end)) => Ok((start, end)),
-        None => Ok((start, partition.log()?.log_end())),
-    });
-    lookup.await.map_err(|error| OffsetError::Unavailable(error.to_string()))?
+    let lookup = replicas
+        .cold_reads
+        .run(move || match partition.closed_log_offsets() {
+            Some((_, end)) => Ok((start, end)),
+            None => Ok((start, partition.log()?.log_end())),
+        });
+    lookup
+        .await
+        .map_err(|error| OffsetError::Unavailable(error.to_string()))?
 }

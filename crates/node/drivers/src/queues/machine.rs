@@ -28,7 +28,10 @@ impl Machine for ShareStateShard {
     /// Reports, for each requested partition, the offsets that the stored queues (share partitions) have not finished (their claims).
     fn report_claims(&self, report: &mut crate::claims::ClaimsReport) {
         for (name, id, epoch, unfinished) in self.unfinished_offsets() {
-            let partition = (metadata::TopicId(uuid::Uuid::from_bytes(id.topic)), id.partition);
+            let partition = (
+                metadata::TopicId(uuid::Uuid::from_bytes(id.topic)),
+                id.partition,
+            );
             if report.is_requested(partition) {
                 let claimant = crate::claims::Claimant::Queue(name.clone());
                 report.add(partition, claimant, Some(epoch), unfinished);
@@ -88,7 +91,10 @@ impl Machine for ShareStateShard {
     }
 
     fn fail_reply(reply: Self::Reply, cause: ShardError) -> Self::Reply {
-        reply.into_iter().map(|outcome| outcome.and(Err(to_state_error(cause)))).collect()
+        reply
+            .into_iter()
+            .map(|outcome| outcome.and(Err(to_state_error(cause))))
+            .collect()
     }
 }
 
@@ -96,8 +102,15 @@ impl Machine for ShareStateShard {
 ///
 /// A checkpoint is a run of records that repeats all state. It becomes a task, which deletes the log before it.
 pub(super) fn to_step(effects: StateEffects, token: Option<RequestToken>) -> Step<ShareStateShard> {
-    let StateEffects { records, outcomes, checkpoint, .. } = effects;
-    let checkpoint = checkpoint.and_then(|count| i64::try_from(count).ok()).map(Checkpoint);
+    let StateEffects {
+        records,
+        outcomes,
+        checkpoint,
+        ..
+    } = effects;
+    let checkpoint = checkpoint
+        .and_then(|count| i64::try_from(count).ok())
+        .map(Checkpoint);
     let replies = Vec::from_iter(token.map(|token| (token, outcomes)));
     Step {
         records,

@@ -39,8 +39,9 @@ impl Queues {
             Some(queues) => queues.into_iter().map(QueueState::empty).collect(),
             None => self.all_queues_of(&topics),
         };
-        let states =
-            self.call_coordinator_with_retries(group, StateOperation::Summarize, &request).await?;
+        let states = self
+            .call_coordinator_with_retries(group, StateOperation::Summarize, &request)
+            .await?;
         let log_offsets = self.fetch_log_ranges(&states).await;
 
         // Deleted records do not count as lag. Only the full state, with its ranges, tells how many of the remaining records are done.
@@ -50,21 +51,29 @@ impl Queues {
                     .get(&state.id)
                     .is_some_and(|offsets| Some(offsets.start) > state.start)
         };
-        let trimmed: Vec<_> =
-            states.iter().filter(is_trimmed).map(|state| QueueState::empty(state.id)).collect();
+        let trimmed: Vec<_> = states
+            .iter()
+            .filter(is_trimmed)
+            .map(|state| QueueState::empty(state.id))
+            .collect();
         let full_states = if trimmed.is_empty() {
             Vec::new()
         } else {
             // An open without a leader epoch only reads the state, and does not fence the queue's leader.
-            self.call_coordinator_with_retries(group, StateOperation::Open, &trimmed).await?
+            self.call_coordinator_with_retries(group, StateOperation::Open, &trimmed)
+                .await?
         };
         let with_lag = |state: QueueState| {
-            let lag = log_offsets.get(&state.id).zip(state.start).map(|(offsets, start)| {
-                let from = start.max(offsets.start);
-                let full_state = full_states.iter().find(|full| full.id == state.id);
-                let done = full_state.map_or(state.done.into(), |full| count_done_from(full, from));
-                (offsets.end - from - done).max(0)
-            });
+            let lag = log_offsets
+                .get(&state.id)
+                .zip(state.start)
+                .map(|(offsets, start)| {
+                    let from = start.max(offsets.start);
+                    let full_state = full_states.iter().find(|full| full.id == state.id);
+                    let done =
+                        full_state.map_or(state.done.into(), |full| count_done_from(full, from));
+                    (offsets.end - from - done).max(0)
+                });
             (state, lag)
         };
         Ok(states.into_iter().map(with_lag).collect())
@@ -82,9 +91,13 @@ impl Queues {
         });
 
         let topics = topics.collect::<BTreeMap<_, _>>().into_values().collect();
-        self.groups.share_topics(group, ShareChange::Add(topics)).await?;
-        let reset_count =
-            self.overwrite_queue_state(group, StateOperation::Reset, starts).await?.len();
+        self.groups
+            .share_topics(group, ShareChange::Add(topics))
+            .await?;
+        let reset_count = self
+            .overwrite_queue_state(group, StateOperation::Reset, starts)
+            .await?
+            .len();
         if reset_count == starts.len() {
             Ok(())
         } else {
@@ -111,7 +124,9 @@ impl Queues {
         )
         .await?;
         let ids = group_topics.topics.iter().map(|topic| topic.id).collect();
-        self.groups.share_topics(group, ShareChange::Remove(ids)).await?;
+        self.groups
+            .share_topics(group, ShareChange::Remove(ids))
+            .await?;
         Ok(group_topics.topics)
     }
 
@@ -134,11 +149,15 @@ impl Queues {
     fn all_queues_of(&self, topics: &[ShareTopic]) -> Vec<QueueState> {
         let image = self.node.image();
         let queues = topics.iter().flat_map(|topic| {
-            let count =
-                image.topic_by_id(topic_id(topic.id)).map_or(0, |topic| topic.partitions.len());
-            (0..)
-                .take(count)
-                .map(|partition| QueueState::empty(QueueId { topic: topic.id, partition }))
+            let count = image
+                .topic_by_id(topic_id(topic.id))
+                .map_or(0, |topic| topic.partitions.len());
+            (0..).take(count).map(|partition| {
+                QueueState::empty(QueueId {
+                    topic: topic.id,
+                    partition,
+                })
+            })
         });
         queues.collect()
     }
@@ -152,8 +171,13 @@ impl Queues {
     ) -> Result<Vec<QueueState>, GroupError> {
         let deadline = Deadline::after(self.node.config().share_write_timeout);
         loop {
-            let outcomes = self.call_coordinator(group, operation, queues).await.into_iter();
-            match outcomes.filter(|outcome| *outcome != Err(StateError::UnknownPartition)).collect()
+            let outcomes = self
+                .call_coordinator(group, operation, queues)
+                .await
+                .into_iter();
+            match outcomes
+                .filter(|outcome| *outcome != Err(StateError::UnknownPartition))
+                .collect()
             {
                 Ok(states) => return Ok(states),
                 Err(StateError::Invalid) => return Err(GroupError::InvalidRequest),
@@ -169,8 +193,9 @@ impl Queues {
         let mut by_leader: BTreeMap<NodeId, (Vec<QueueId>, Vec<TopicPartition>)> = BTreeMap::new();
         for &QueueState { id, .. } in queues {
             if let Some(topic) = image.topic_by_id(topic_id(id.topic))
-                && let Some(leader) =
-                    topic.partition(id.partition).and_then(|partition| partition.leader)
+                && let Some(leader) = topic
+                    .partition(id.partition)
+                    .and_then(|partition| partition.leader)
             {
                 let (ids, partitions) = by_leader.entry(leader).or_default();
                 ids.push(id);
@@ -187,8 +212,11 @@ impl Queues {
                 .call(leader, &request, crate::requests::NODE_TIMEOUT)
                 .await
                 .unwrap_or_default();
-            log_ranges
-                .extend(ids.into_iter().zip(response).filter_map(|(id, range)| Some((id, range?))));
+            log_ranges.extend(
+                ids.into_iter()
+                    .zip(response)
+                    .filter_map(|(id, range)| Some((id, range?))),
+            );
         }
         log_ranges
     }
@@ -198,8 +226,12 @@ impl Queues {
         &self,
         (topic, index): &TopicPartition,
     ) -> Option<Range<Offset>> {
-        let partition =
-            self.replicas.topic(TopicRef::Name(topic)).ok()?.leader_partition(*index).ok()?;
+        let partition = self
+            .replicas
+            .topic(TopicRef::Name(topic))
+            .ok()?
+            .leader_partition(*index)
+            .ok()?;
         let end = find_local_offset(&partition, OffsetSpec::Latest, Isolation::Uncommitted)
             .ok()?
             .offset?;
@@ -209,8 +241,13 @@ impl Queues {
 
 /// Counts the records from an offset on that are done in a queue's stored state.
 fn count_done_from(state: &QueueState, from: Offset) -> i64 {
-    let done = state.ranges.iter().filter(|range| range.progress == RecordDeliveryState::Done);
+    let done = state
+        .ranges
+        .iter()
+        .filter(|range| range.progress == RecordDeliveryState::Done);
     let below_start = state.start.map_or(0, |start| (start - from).max(0));
     below_start
-        + done.map(|range| (range.offsets.end - range.offsets.start.max(from)).max(0)).sum::<i64>()
+        + done
+            .map(|range| (range.offsets.end - range.offsets.start.max(from)).max(0))
+            .sum::<i64>()
 }

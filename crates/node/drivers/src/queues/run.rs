@@ -44,17 +44,24 @@ impl QueueGroup {
                 while range_count < RANGES_PER_WRITE_MAX
                     && let Some(queue) = queues.next()
                 {
-                    let Some((change, version)) = queue.take_changes() else { continue };
+                    let Some((change, version)) = queue.take_changes() else {
+                        continue;
+                    };
                     range_count += 1 + change.ranges.len();
                     queue_versions.push((queue, version));
                     changes.push(change);
                 }
 
                 has_written |= !changes.is_empty();
-                failure = self.write_changes(driver, queue_versions, &changes).await.or(failure);
+                failure = self
+                    .write_changes(driver, queue_versions, &changes)
+                    .await
+                    .or(failure);
             }
 
-            backoff.after_attempt(&self.id, "store the progress of a queue", failure).await;
+            backoff
+                .after_attempt(&self.id, "store the progress of a queue", failure)
+                .await;
             if !has_written {
                 self.signals.store.notified().await;
             } else if self.is_amqp_queue {
@@ -73,7 +80,9 @@ impl QueueGroup {
         queues: Vec<(Arc<LeaderQueue>, u64)>,
         changes: &[QueueState],
     ) -> Option<String> {
-        let outcomes = driver.call_coordinator(&self.id, StateOperation::Write, changes).await;
+        let outcomes = driver
+            .call_coordinator(&self.id, StateOperation::Write, changes)
+            .await;
         let mut failure = None;
         for (((queue, version), change), outcome) in queues.into_iter().zip(changes).zip(outcomes) {
             match outcome {
@@ -85,7 +94,10 @@ impl QueueGroup {
                 Err(StateError::FencedState)
                     if driver.state_election_epoch(&self.id) > queue.state_election_epoch =>
                 {
-                    match self.replace_stored_progress(driver, &queue, change.clone()).await {
+                    match self
+                        .replace_stored_progress(driver, &queue, change.clone())
+                        .await
+                    {
                         Ok(()) => queue.close(),
                         Err(error) => failure = Some(error),
                     }
@@ -140,8 +152,10 @@ impl QueueGroup {
                 machine.deadline()
             };
             let queues: Vec<_> = self.queues.lock().values().cloned().collect();
-            let deadline =
-                queues.into_iter().filter_map(|queue| queue.update_machine(&config, tick)?).min();
+            let deadline = queues
+                .into_iter()
+                .filter_map(|queue| queue.update_machine(&config, tick)?)
+                .min();
 
             let earlier_deadline = self.signals.timers.notified();
             match deadline {
@@ -157,7 +171,11 @@ impl QueueGroup {
 impl Queues {
     /// Runs all background work of queues (share partitions), as long as the broker runs: a task for each group with open queues, the pruning of the state topic after its checkpoints, and the periodic cleanups. Only the first call does anything.
     pub(crate) async fn run(self: Arc<Queues>) {
-        let Some(Inboxes { mut groups, mut checkpoints }) = self.inboxes.lock().take() else {
+        let Some(Inboxes {
+            mut groups,
+            mut checkpoints,
+        }) = self.inboxes.lock().take()
+        else {
             return;
         };
         let mut tasks = JoinSet::supervised(&self.node.env.supervisor);

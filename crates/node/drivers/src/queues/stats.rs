@@ -115,19 +115,31 @@ impl Queues {
         let mut by_leader = BTreeMap::<_, Vec<_>>::new();
         for (topic_partition, (start, lag)) in queues {
             let (topic, index) = &topic_partition;
-            if let Some(leader) =
-                image.topic(topic).and_then(|topic| topic.partition(*index)?.leader)
+            if let Some(leader) = image
+                .topic(topic)
+                .and_then(|topic| topic.partition(*index)?.leader)
             {
-                by_leader.entry(leader).or_default().push((topic_partition, start.0, lag));
+                by_leader
+                    .entry(leader)
+                    .or_default()
+                    .push((topic_partition, start.0, lag));
             }
         }
 
         let mut calls = JoinSet::new();
         for (leader, queues) in by_leader {
             let driver = self.clone();
-            let request = CountQueues { group: group.to_owned(), queues };
+            let request = CountQueues {
+                group: group.to_owned(),
+                queues,
+            };
             calls.spawn(async move {
-                driver.node.link().call(leader, &request, COUNT_TIMEOUT).await.unwrap_or_default()
+                driver
+                    .node
+                    .link()
+                    .call(leader, &request, COUNT_TIMEOUT)
+                    .await
+                    .unwrap_or_default()
             });
         }
         calls.join_all().await.into_iter().flatten().collect()
@@ -170,10 +182,17 @@ impl Queues {
     ) -> Option<QueueStats> {
         let (name, index) = topic_partition;
         let topic = self.replicas.topic(TopicRef::Name(name)).ok()?;
-        let partition =
-            topic.leader_partition(*index).ok().filter(|partition| partition.is_leader())?;
-        let queue = self
-            .find_open_queue(group, QueueId { topic: topic.id.0.into_bytes(), partition: *index });
+        let partition = topic
+            .leader_partition(*index)
+            .ok()
+            .filter(|partition| partition.is_leader())?;
+        let queue = self.find_open_queue(
+            group,
+            QueueId {
+                topic: topic.id.0.into_bytes(),
+                partition: *index,
+            },
+        );
 
         // An open queue counts the records below its end itself. The rest is counted in the log.
         let log_start = partition.log_start();
@@ -181,7 +200,10 @@ impl Queues {
             queue.with_machine(|machine| (machine.end_offset(), machine.count_in_flight(log_start)))
         });
         let end = partition.high_watermark();
-        let from = in_flight.map_or(start, |(queue_end, _)| queue_end).max(log_start).min(end);
+        let from = in_flight
+            .map_or(start, |(queue_end, _)| queue_end)
+            .max(log_start)
+            .min(end);
         let hidden = self.delays.count_hidden(&partition, from..end, bytes_left);
         let visible = end - from - hidden.hidden_offsets;
 

@@ -66,7 +66,11 @@ impl Queues {
             // The coordinator takes a count of 0 to mean that the topic does not exist.
             (queue, partition_count.unwrap_or(0))
         });
-        let request = StateRequest { group: group.into(), operation, queues: queues.collect() };
+        let request = StateRequest {
+            group: group.into(),
+            operation,
+            queues: queues.collect(),
+        };
         self.coordinator.submit(&shard, request, None).await
     }
 
@@ -91,9 +95,13 @@ impl Queues {
             tracing::debug!(refusal = %error, "the topic for the state of queues was not created");
         }
 
-        let leader = self
-            .state_partition_of(group)
-            .and_then(|index| self.node.image().topic(SHARE_STATE_TOPIC)?.partition(index)?.leader);
+        let leader = self.state_partition_of(group).and_then(|index| {
+            self.node
+                .image()
+                .topic(SHARE_STATE_TOPIC)?
+                .partition(index)?
+                .leader
+        });
         let response = match leader {
             // A local write skips the link between nodes, because every acknowledgement takes this path. A late write does no harm, since it names its leader epoch.
             Some(leader) if leader == self.node.id && operation == StateOperation::Write => {
@@ -105,7 +113,11 @@ impl Queues {
                     operation,
                     queues: queues.to_vec(),
                 };
-                self.node.link().call(leader, &request, REPLICATED_WRITE_TIMEOUT).await.ok()
+                self.node
+                    .link()
+                    .call(leader, &request, REPLICATED_WRITE_TIMEOUT)
+                    .await
+                    .ok()
             }
             None => None,
         };
@@ -126,7 +138,10 @@ impl Queues {
             // A queue without ranges still needs one request.
             let empty_part = ranges.is_empty().then_some(ranges);
             for part in ranges.chunks(RANGES_MAX).chain(empty_part) {
-                let part = [QueueState { ranges: part.to_vec(), ..*queue }];
+                let part = [QueueState {
+                    ranges: part.to_vec(),
+                    ..*queue
+                }];
                 let response = self.call_coordinator(group, operation, &part).await.pop();
                 outcome = response.unwrap_or(Err(StateError::Unavailable));
                 if outcome.is_err() {
@@ -146,12 +161,14 @@ impl Queues {
         id: QueueId,
         offsets: Range<i64>,
     ) -> Option<u64> {
-        let mut outcomes =
-            self.call_coordinator(name, StateOperation::Summarize, &[QueueState::empty(id)]).await;
+        let mut outcomes = self
+            .call_coordinator(name, StateOperation::Summarize, &[QueueState::empty(id)])
+            .await;
         let summary = outcomes.pop()?.ok()?;
         // `done` counts the finished records after the start offset. Only their number matters, so treat them as adjacent.
-        let finished_end =
-            summary.start.map_or(offsets.start, |start| start.0 + i64::from(summary.done));
+        let finished_end = summary
+            .start
+            .map_or(offsets.start, |start| start.0 + i64::from(summary.done));
         Some((offsets.end - finished_end).try_into().unwrap_or(0))
     }
 
@@ -160,9 +177,14 @@ impl Queues {
         self: Arc<Queues>,
         checkpoint: DueTask<Checkpoint>,
     ) {
-        let Some(shard) = self.coordinator.shard(checkpoint.shard) else { return };
+        let Some(shard) = self.coordinator.shard(checkpoint.shard) else {
+            return;
+        };
         let partition = shard.partition().clone();
-        if wait_for_acks(&partition, checkpoint.after_offset, checkpoint.epoch).await.is_err() {
+        if wait_for_acks(&partition, checkpoint.after_offset, checkpoint.epoch)
+            .await
+            .is_err()
+        {
             return;
         }
 
@@ -191,14 +213,16 @@ impl Queues {
                 if shard.partition().is_under_min_isr() {
                     continue;
                 }
-                self.coordinator.update_machine(&shard, |machine, _, wall_time| {
-                    // The image is taken under the shard's lock, so it has every topic that the shard has seen.
-                    let image = self.node.image();
-                    to_step(
-                        machine.sweep(wall_time, |id| image.topic_by_id(topic_id(id)).is_some()),
-                        None,
-                    )
-                });
+                self.coordinator
+                    .update_machine(&shard, |machine, _, wall_time| {
+                        // The image is taken under the shard's lock, so it has every topic that the shard has seen.
+                        let image = self.node.image();
+                        to_step(
+                            machine
+                                .sweep(wall_time, |id| image.topic_by_id(topic_id(id)).is_some()),
+                            None,
+                        )
+                    });
             }
         }
     }

@@ -72,7 +72,10 @@ impl Queues {
         let coordinator = Coordinator::new(
             env,
             // The least bytes between two checkpoints of all state. Simulation tests may use the second, tiny value.
-            (env::scheduler::limit_or_tiny(CHECKPOINT_BYTES_MIN, 2 << 10), node.clone()),
+            (
+                env::scheduler::limit_or_tiny(CHECKPOINT_BYTES_MIN, 2 << 10),
+                node.clone(),
+            ),
             commit_timeout,
             quorum,
             tasks,
@@ -90,7 +93,10 @@ impl Queues {
             invalidation_count: AtomicU64::new(0),
             deleted_topics: Mutex::default(),
             slot_permits: Arc::new(Semaphore::new(QUEUE_SLOTS_MAX)),
-            inboxes: Mutex::new(Some(Inboxes { groups: new_groups_receiver, checkpoints })),
+            inboxes: Mutex::new(Some(Inboxes {
+                groups: new_groups_receiver,
+                checkpoints,
+            })),
         }
     }
 
@@ -113,7 +119,11 @@ impl Queues {
 
         // AMQP queues and MQTT's shared subscriptions, whose names contain their start offset, never discard a record.
         let is_anchored = anchored::start_offset_of(group).is_some();
-        let deliveries_max = if is_anchored { i16::MAX } else { config.deliveries_max };
+        let deliveries_max = if is_anchored {
+            i16::MAX
+        } else {
+            config.deliveries_max
+        };
         match style {
             ConsumerStyle::Batches => config,
             // No backoff, because a lease already includes the wait before the retry. A group without a dead-letter topic gets a default one.
@@ -130,7 +140,12 @@ impl Queues {
     /// Looks up an open queue of a group.
     pub(super) fn find_open_queue(&self, group: &str, id: QueueId) -> Option<Arc<LeaderQueue>> {
         let group = self.open_groups.lock().get(group)?.clone();
-        group.queues.lock().get(&id).filter(|queue| queue.is_current()).cloned()
+        group
+            .queues
+            .lock()
+            .get(&id)
+            .filter(|queue| queue.is_current())
+            .cloned()
     }
 
     /// Adds a consumer to a group's queue (share partition), and returns the queue. Creates the group and the queue if necessary, and the group's task then loads the queue's state. `consumer` is notified when there may be records.
@@ -143,8 +158,12 @@ impl Queues {
         consumer: Arc<Notify>,
     ) -> Arc<LeaderQueue> {
         let mut groups = self.open_groups.lock();
-        let group = groups.entry(group.clone()).or_insert_with(|| self.start_group(group, style));
-        group.has_leases.fetch_or(style == ConsumerStyle::Leases, Ordering::Relaxed);
+        let group = groups
+            .entry(group.clone())
+            .or_insert_with(|| self.start_group(group, style));
+        group
+            .has_leases
+            .fetch_or(style == ConsumerStyle::Leases, Ordering::Relaxed);
 
         let mut queues = group.queues.lock();
         let queue = match queues.get(&id) {
@@ -152,8 +171,13 @@ impl Queues {
             _ => {
                 let signals = group.signals.clone();
                 let election_epoch = self.state_election_epoch(&group.id);
-                let queue =
-                    Arc::new(LeaderQueue::new(id, partition, &group.id, signals, election_epoch));
+                let queue = Arc::new(LeaderQueue::new(
+                    id,
+                    partition,
+                    &group.id,
+                    signals,
+                    election_epoch,
+                ));
                 if let Some(outdated) = queues.insert(id, queue.clone()) {
                     outdated.close();
                 }

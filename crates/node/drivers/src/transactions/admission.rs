@@ -76,8 +76,10 @@ impl Transactions {
     /// Whether records of a transaction can be appended to a partition without asking anybody.
     #[must_use]
     pub fn is_transaction_open(&self, partition: &Arc<Partition>, producer: Producer) -> bool {
-        matches!(partition.required_verification(producer.id, producer.epoch), Ok(None))
-            && !self.spans_unclean_election(partition, producer.id)
+        matches!(
+            partition.required_verification(producer.id, producer.epoch),
+            Ok(None)
+        ) && !self.spans_unclean_election(partition, producer.id)
     }
 
     /// Makes sure with the transaction coordinator that partitions belong to a producer's transaction (KIP-890). Retries briefly while its previous transaction is still ending.
@@ -118,21 +120,23 @@ impl Transactions {
         // The verifications are taken before the coordinator is asked, so that a marker in between invalidates them.
         let guards: Vec<_> = partitions
             .iter()
-            .map(|partition| match partition.required_verification(id, epoch) {
-                // The transaction was open during an unclean election, and may have lost records. This error makes its client abort it.
-                Ok(None) if self.spans_unclean_election(partition, id) => {
-                    Err(VerificationError::Missing)
-                }
-                Ok(guard) => Ok(guard),
-                Err(PartitionAppendError::Log(AppendError::ConcurrentTransactions { .. })) => {
-                    Err(VerificationError::Concurrent)
-                }
-                Err(PartitionAppendError::Log(AppendError::ProducerFenced { .. })) => {
-                    Err(VerificationError::Fenced)
-                }
-                // The append will fail too, and report the cause.
-                Err(_) => Ok(None),
-            })
+            .map(
+                |partition| match partition.required_verification(id, epoch) {
+                    // The transaction was open during an unclean election, and may have lost records. This error makes its client abort it.
+                    Ok(None) if self.spans_unclean_election(partition, id) => {
+                        Err(VerificationError::Missing)
+                    }
+                    Ok(guard) => Ok(guard),
+                    Err(PartitionAppendError::Log(AppendError::ConcurrentTransactions {
+                        ..
+                    })) => Err(VerificationError::Concurrent),
+                    Err(PartitionAppendError::Log(AppendError::ProducerFenced { .. })) => {
+                        Err(VerificationError::Fenced)
+                    }
+                    // The append will fail too, and report the cause.
+                    Err(_) => Ok(None),
+                },
+            )
             .collect();
 
         let with_guards = partitions.iter().zip(&guards);
@@ -144,7 +148,10 @@ impl Transactions {
             return guards;
         }
 
-        let mut results = self.verify_at_coordinator(txn_producer, &unverified).await.into_iter();
+        let mut results = self
+            .verify_at_coordinator(txn_producer, &unverified)
+            .await
+            .into_iter();
         let combine = |guard: Result<TransactionVerification, VerificationError>| match guard {
             Ok(Some(verification)) => {
                 let result = results.next().unwrap_or(Err(VerificationError::Refused));
@@ -165,12 +172,24 @@ impl Transactions {
         let fail_all = |reason| partitions.iter().map(|_| Err(reason)).collect();
         let index = self.partition_of(&txn_producer.transactional_id);
         let image = self.node.image();
-        let leader =
-            index.and_then(|index| image.topic(TRANSACTION_STATE_TOPIC)?.partition(index)?.leader);
-        let Some(leader) = leader else { return fail_all(VerificationError::Unavailable) };
-        let request =
-            JoinTransaction { participant: txn_producer.clone(), partitions: partitions.to_vec() };
-        let outcomes = self.node.link().call(leader, &request, REPLICATED_WRITE_TIMEOUT).await;
+        let leader = index.and_then(|index| {
+            image
+                .topic(TRANSACTION_STATE_TOPIC)?
+                .partition(index)?
+                .leader
+        });
+        let Some(leader) = leader else {
+            return fail_all(VerificationError::Unavailable);
+        };
+        let request = JoinTransaction {
+            participant: txn_producer.clone(),
+            partitions: partitions.to_vec(),
+        };
+        let outcomes = self
+            .node
+            .link()
+            .call(leader, &request, REPLICATED_WRITE_TIMEOUT)
+            .await;
         outcomes.unwrap_or_else(|error| {
             tracing::debug!(%leader, %error, "the coordinator of a transaction does not answer");
             fail_all(VerificationError::Unavailable)
@@ -180,10 +199,17 @@ impl Transactions {
     /// Serves a partition leader's request at the transaction coordinator: adds the partitions to the transaction, or for a client that adds them itself, only verifies that it has. Returns an outcome for each partition.
     pub(crate) async fn handle_join_request(
         &self,
-        JoinTransaction { participant, partitions }: JoinTransaction,
+        JoinTransaction {
+            participant,
+            partitions,
+        }: JoinTransaction,
     ) -> Vec<Result<(), VerificationError>> {
         let fail_all = |reason| partitions.iter().map(|_| Err(reason)).collect();
-        let TransactionalProducer { transactional_id, producer, version } = participant;
+        let TransactionalProducer {
+            transactional_id,
+            producer,
+            version,
+        } = participant;
         let verify_only = version < LEADER_ADDS_PARTITIONS_SINCE_VERSION;
 
         let request = TransactionRequest::AddPartitions(AddPartitionsRequest {
@@ -220,12 +246,17 @@ impl Transactions {
         commit: CommitOffsets,
     ) -> Result<GroupReply, VerificationError> {
         let request = GroupRequest::CommitOffsets(commit);
-        let Some(replica) = request.group_id().and_then(|group| self.groups.replica_of(group))
+        let Some(replica) = request
+            .group_id()
+            .and_then(|group| self.groups.replica_of(group))
         else {
             return Ok(request.error_reply(GroupError::NotCoordinator));
         };
         let outcomes = self.join_transaction(txn_producer, &[replica]).await;
-        let guard = outcomes.into_iter().next().unwrap_or(Err(VerificationError::Refused))?;
+        let guard = outcomes
+            .into_iter()
+            .next()
+            .unwrap_or(Err(VerificationError::Refused))?;
         Ok(self.groups.request_in_transaction(request, guard).await)
     }
 }

@@ -51,8 +51,13 @@ impl Transactions {
         let config = transaction_config(&broker_config);
         let commit_timeout = Duration::from_millis(broker_config.offsets_commit_timeout_ms);
         let (tasks, marker_writes) = mpsc::unbounded_channel();
-        let coordinator =
-            Coordinator::new(env, (config, replicas.clone()), commit_timeout, quorum, tasks);
+        let coordinator = Coordinator::new(
+            env,
+            (config, replicas.clone()),
+            commit_timeout,
+            quorum,
+            tasks,
+        );
         Transactions {
             node,
             replicas,
@@ -95,10 +100,14 @@ impl Transactions {
     /// Tells the transaction coordinator that some partitions have their end marker, and wakes the tasks that wait for that. `shard` is the partition of `__transaction_state`. If it is still loading, it misses this report, and has the markers written again.
     pub(super) fn report_markers_written(&self, shard: i32, written: MarkersWritten) {
         if let Some(shard) = self.coordinator.shard(shard) {
-            self.coordinator.update_machine(&shard, |machine, now, wall_time| {
-                let request = TransactionRequest::MarkersWritten(written);
-                machine.shard.handle(now, wall_time, NO_REPLY_TOKEN, request).into()
-            });
+            self.coordinator
+                .update_machine(&shard, |machine, now, wall_time| {
+                    let request = TransactionRequest::MarkersWritten(written);
+                    machine
+                        .shard
+                        .handle(now, wall_time, NO_REPLY_TOKEN, request)
+                        .into()
+                });
         }
         self.markers_written_signal(shard).notify_waiters();
     }
@@ -170,7 +179,10 @@ impl Machine for TransactionMachine {
 
     fn create(config: Self::Config) -> TransactionMachine {
         let (config, replicas) = config;
-        TransactionMachine { shard: TransactionShard::new(config), replicas }
+        TransactionMachine {
+            shard: TransactionShard::new(config),
+            replicas,
+        }
     }
 
     fn replay(&mut self, key: &[u8], value: Option<&[u8]>, _: Option<ProducerId>) {
@@ -190,7 +202,10 @@ impl Machine for TransactionMachine {
             .topic(topic)
             .and_then(|topic| topic.partitions.len().try_into().ok());
         // The state machine does not know its partition, so that is derived from one of its ids.
-        let partition_index = shard.any_id().zip(count).map(|(id, count)| partition_for(id, count));
+        let partition_index = shard
+            .any_id()
+            .zip(count)
+            .map(|(id, count)| partition_for(id, count));
         if partition_index
             .and_then(|index| unhandled_unclean_election(replicas, topic, index.try_into().ok()?))
             .is_some()
@@ -212,14 +227,22 @@ impl Machine for TransactionMachine {
             && let id = access::Resource::transactional_id(&init.transactional_id)
             && !self.shard.has_capacity_for(
                 id.name,
-                self.replicas.node.image().policy().acls().longest_allowed_prefix(id),
+                self.replicas
+                    .node
+                    .image()
+                    .policy()
+                    .acls()
+                    .longest_allowed_prefix(id),
             )
         {
             replicas::refusals::record_limit_hit(
                 "kafka",
                 &"a coordinator has too many transactional ids, in total or among those that the same ACL allows",
             );
-            let replies = vec![(token, request.error_reply(TransactionError::UnknownServerError))];
+            let replies = vec![(
+                token,
+                request.error_reply(TransactionError::UnknownServerError),
+            )];
             return coordinators::transactions::TransactionEffects {
                 replies,
                 ..Default::default()
@@ -263,9 +286,19 @@ impl Machine for TransactionMachine {
 
 impl From<TransactionEffects> for Step<TransactionMachine> {
     fn from(effects: TransactionEffects) -> Step<TransactionMachine> {
-        let TransactionEffects { records, replies, awaits_earlier_appends, marker_writes } =
-            effects;
-        Step { records, transaction: None, replies, awaits_earlier_appends, tasks: marker_writes }
+        let TransactionEffects {
+            records,
+            replies,
+            awaits_earlier_appends,
+            marker_writes,
+        } = effects;
+        Step {
+            records,
+            transaction: None,
+            replies,
+            awaits_earlier_appends,
+            tasks: marker_writes,
+        }
     }
 }
 

@@ -44,10 +44,16 @@ impl Transactions {
                 transactional_id: transactional_id_of(producer.id),
                 timeout_ms: timeout_ms.min(self.timeout_max_ms),
                 // Claim a current epoch that no client can have. A late repetition of this call then counts as a retry or is fenced, and cannot take the id over.
-                current_producer: Some(Producer { epoch: ProducerEpoch(i16::MAX), ..producer }),
+                current_producer: Some(Producer {
+                    epoch: ProducerEpoch(i16::MAX),
+                    ..producer
+                }),
                 unused_producer_id: Some(producer.id),
             };
-            match self.submit_for_gateway(TransactionRequest::Init(init)).await {
+            match self
+                .submit_for_gateway(TransactionRequest::Init(init))
+                .await
+            {
                 // `ProducerFenced` means that an earlier call has already initialized the id.
                 Ok(()) | Err(TransactionError::ProducerFenced) => {}
                 Err(error) => return Err(error),
@@ -101,12 +107,17 @@ impl Transactions {
     #[env::boxed]
     pub async fn await_markers(&self, producer: ProducerId) -> Result<(), TransactionError> {
         let id = transactional_id_of(producer);
-        let index = self.partition_of(&id).ok_or(TransactionError::NotCoordinator)?;
+        let index = self
+            .partition_of(&id)
+            .ok_or(TransactionError::NotCoordinator)?;
         loop {
             // Registered before the check, so that no notification is missed.
             let mut markers_written = pin!(self.markers_written_signal(index).notified());
             markers_written.as_mut().enable();
-            let shard = self.coordinator.shard(index).ok_or(TransactionError::NotCoordinator)?;
+            let shard = self
+                .coordinator
+                .shard(index)
+                .ok_or(TransactionError::NotCoordinator)?;
             let mut is_open = None;
             shard.with_machine(|machine| is_open = Some(machine.shard.is_open(&id)));
             if !is_open.ok_or(TransactionError::CoordinatorLoadInProgress)? {

@@ -42,8 +42,10 @@ impl Transactions {
             let producers = Vec::from_iter(unchanged.iter().map(|(_, entry)| entry.producer_id.0));
 
             if !unchanged.is_empty()
-                && let Ok(coordinated) =
-                    self.fetch_coordinated_partitions(producers).await.inspect_err(|error| {
+                && let Ok(coordinated) = self
+                    .fetch_coordinated_partitions(producers)
+                    .await
+                    .inspect_err(|error| {
                         tracing::warn!(
                             error,
                             "cannot tell yet whether open transactions have a coordinator"
@@ -103,8 +105,9 @@ impl Transactions {
     ) -> Result<Vec<(i64, TopicPartition)>, String> {
         let image = self.node.image();
         let mut by_leader = BTreeMap::<NodeId, Vec<i32>>::new();
-        let state_topic =
-            image.topic(TRANSACTION_STATE_TOPIC).ok_or("there are no coordinators")?;
+        let state_topic = image
+            .topic(TRANSACTION_STATE_TOPIC)
+            .ok_or("there are no coordinators")?;
         for (index, partition) in (0..).zip(&state_topic.partitions) {
             by_leader
                 .entry(partition.leader.ok_or("a coordinator is missing")?)
@@ -114,7 +117,10 @@ impl Transactions {
 
         let mut pairs = Vec::new();
         for (leader, shards) in by_leader {
-            let request = FindTransactionPartitions { shards, producers: producers.clone() };
+            let request = FindTransactionPartitions {
+                shards,
+                producers: producers.clone(),
+            };
             let response = self.node.link().call(leader, &request, NODE_TIMEOUT).await;
             pairs.extend(response.map_err(|error| error.to_string())??);
         }
@@ -129,7 +135,9 @@ impl Transactions {
     ) -> Result<Vec<(i64, TopicPartition)>, String> {
         use TransactionState::{Ongoing, PrepareAbort, PrepareCommit};
         let filter = ListRequest {
-            states: [Ongoing, PrepareCommit, PrepareAbort].map(|state| state.to_string()).into(),
+            states: [Ongoing, PrepareCommit, PrepareAbort]
+                .map(|state| state.to_string())
+                .into(),
             producer_ids: producers.iter().copied().map(ProducerId).collect(),
             // No filter by duration.
             duration_ms: -1,
@@ -138,7 +146,10 @@ impl Transactions {
 
         let mut pairs = Vec::new();
         for index in shards {
-            let shard = self.coordinator.shard(*index).ok_or("another node is the coordinator")?;
+            let shard = self
+                .coordinator
+                .shard(*index)
+                .ok_or("another node is the coordinator")?;
             let list = TransactionRequest::List(filter.clone());
             let TransactionReply::List(Ok(listed)) =
                 self.coordinator.submit(&shard, list, None).await
@@ -193,8 +204,10 @@ impl Transactions {
 /// The producers with an open transaction in a partition. Empty while its log is closed: the first reader opens the log, and the
 /// transaction then keeps it open.
 fn producers_in_transaction(partition: &Partition) -> Vec<ProducerEntry> {
-    let mut producers =
-        partition.log_if_open().map(|log| log.active_producers()).unwrap_or_default();
+    let mut producers = partition
+        .log_if_open()
+        .map(|log| log.active_producers())
+        .unwrap_or_default();
     producers.retain(|entry| entry.txn_start.is_some());
     producers
 }

@@ -72,8 +72,10 @@ impl Transactions {
                 if self.node.is_cut_off_from_quorum() {
                     return Err(PartitionError::NotLeader.into());
                 }
-                let replica =
-                    self.replicas.topic(TopicRef::Name(topic))?.leader_partition(*index)?;
+                let replica = self
+                    .replicas
+                    .topic(TopicRef::Name(topic))?
+                    .leader_partition(*index)?;
                 // A mirrored partition is read-only, so it has no records of this cluster's transactions.
                 if replica.is_mirror() {
                     return Ok(None);
@@ -87,9 +89,19 @@ impl Transactions {
         for appended in appended {
             outcomes.push(match appended {
                 Ok(None) => Ok(()),
-                Ok(Some((replica, AppendedBatches { end_offset: acknowledged_at, epoch, .. }))) => {
-                    let synced =
-                        if marker.committed { Ok(()) } else { self.sync_abort(&replica).await };
+                Ok(Some((
+                    replica,
+                    AppendedBatches {
+                        end_offset: acknowledged_at,
+                        epoch,
+                        ..
+                    },
+                ))) => {
+                    let synced = if marker.committed {
+                        Ok(())
+                    } else {
+                        self.sync_abort(&replica).await
+                    };
                     synced.and(
                         wait_for_acks(&replica, acknowledged_at, epoch)
                             .await
@@ -105,8 +117,14 @@ impl Transactions {
     /// Syncs the log after an abort marker, if the topic has `durability=relaxed`. If a power loss took only that marker, the producer's next commit would cover the aborted records.
     async fn sync_abort(&self, replica: &Partition) -> Result<(), MarkerError> {
         let is_relaxed = replica.config().durability == Durability::Relaxed;
-        let Some(log) = replica.log_if_open().filter(|_| is_relaxed) else { return Ok(()) };
-        let synced = self.replicas.cold_reads.run(move || log.sync().map(drop)).await;
+        let Some(log) = replica.log_if_open().filter(|_| is_relaxed) else {
+            return Ok(());
+        };
+        let synced = self
+            .replicas
+            .cold_reads
+            .run(move || log.sync().map(drop))
+            .await;
         synced
             .unwrap_or(Err(log::LogError::Closed))
             .map_err(|error| PartitionAppendError::Log(AppendError::Storage(error)).into())
@@ -130,7 +148,9 @@ impl Transactions {
 
     /// Starts a task for each transaction whose outcome the coordinator has decided, which writes its markers. Runs as long as the broker does. Only the first call does anything.
     pub(crate) async fn run_marker_writer(self: Arc<Transactions>) {
-        let Some(mut marker_writes) = self.marker_writes.lock().take() else { return };
+        let Some(mut marker_writes) = self.marker_writes.lock().take() else {
+            return;
+        };
         // Dropping this set ends its tasks together with this one.
         let mut tasks = JoinSet::supervised(&self.node.env.supervisor);
         loop {
@@ -148,13 +168,21 @@ impl Transactions {
     ///
     /// Retries until all markers are written, or this broker no longer leads that partition.
     async fn write_transaction_markers(self: Arc<Transactions>, task: DueTask<MarkerWrite>) {
-        let DueTask { shard, epoch, after_offset: decision_end, task: mut marker_write } = task;
+        let DueTask {
+            shard,
+            epoch,
+            after_offset: decision_end,
+            task: mut marker_write,
+        } = task;
         let coordinator_shard = self.coordinator.shard(shard);
         let Some(coordinator_shard) = coordinator_shard.filter(|shard| shard.epoch() == epoch)
         else {
             return;
         };
-        if wait_for_acks(coordinator_shard.partition(), decision_end, epoch).await.is_err() {
+        if wait_for_acks(coordinator_shard.partition(), decision_end, epoch)
+            .await
+            .is_err()
+        {
             return;
         }
 
@@ -174,7 +202,10 @@ impl Transactions {
             let mut to_end = Vec::new();
             let mut to_abort = Vec::new();
             for topic_partition in std::mem::take(&mut pending) {
-                match self.would_commit_other_transaction(&marker_write, &topic_partition).await {
+                match self
+                    .would_commit_other_transaction(&marker_write, &topic_partition)
+                    .await
+                {
                     Some(false) => to_end.push(topic_partition),
                     // A different transaction is open there, whose own outcome was lost.
                     Some(true) => to_abort.push(topic_partition),
@@ -183,9 +214,16 @@ impl Transactions {
                 }
             }
 
-            for (marker, partitions_to_mark) in
-                [(marker, to_end), (TransactionMarker { committed: false, ..marker }, to_abort)]
-            {
+            for (marker, partitions_to_mark) in [
+                (marker, to_end),
+                (
+                    TransactionMarker {
+                        committed: false,
+                        ..marker
+                    },
+                    to_abort,
+                ),
+            ] {
                 let (done, failed) = self.send_markers(marker, partitions_to_mark).await;
                 written.extend(done);
                 pending.extend(failed);
@@ -245,8 +283,9 @@ impl Transactions {
         for (leader, partitions) in by_leader {
             let transactions = self.clone();
             calls.spawn(async move {
-                let is_written =
-                    transactions.send_marker_to_leader(leader, &marker, &partitions).await;
+                let is_written = transactions
+                    .send_marker_to_leader(leader, &marker, &partitions)
+                    .await;
                 (partitions, is_written)
             });
         }
@@ -254,7 +293,11 @@ impl Transactions {
         while let Some(result) = calls.join_next().await {
             let (partitions, is_written) = result.unwrap_or_default();
             for (partition, is_written) in partitions.into_iter().zip(is_written) {
-                if is_written { written.push(partition) } else { pending.push(partition) }
+                if is_written {
+                    written.push(partition)
+                } else {
+                    pending.push(partition)
+                }
             }
         }
         (written, pending)
@@ -267,8 +310,16 @@ impl Transactions {
         marker: &TransactionMarker,
         partitions: &[TopicPartition],
     ) -> Vec<bool> {
-        let request = WriteMarkers { marker: *marker, partitions: partitions.to_vec() };
-        match self.node.link().call(leader, &request, REPLICATED_WRITE_TIMEOUT).await {
+        let request = WriteMarkers {
+            marker: *marker,
+            partitions: partitions.to_vec(),
+        };
+        match self
+            .node
+            .link()
+            .call(leader, &request, REPLICATED_WRITE_TIMEOUT)
+            .await
+        {
             Ok(is_written) => is_written,
             Err(error) => {
                 tracing::debug!(%leader, %error, "no end markers written");

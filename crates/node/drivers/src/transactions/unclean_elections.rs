@@ -41,7 +41,9 @@ impl Transactions {
         }
 
         // An open transaction keeps its log open.
-        let Some(log) = partition.log_if_open() else { return false };
+        let Some(log) = partition.log_if_open() else {
+            return false;
+        };
         open_transaction_in(&log, producer, election_epoch)
             .is_some_and(|transaction| transaction.spans_unclean_election)
     }
@@ -72,14 +74,23 @@ impl Transactions {
             shard.with_machine(|machine| {
                 checked_transaction = machine.shard.transaction_token(id);
                 stored_checksum = machine.shard.election_checksum_of(id);
-                partitions.extend(machine.shard.open_partitions(id).filter(needs_check).cloned());
+                partitions.extend(
+                    machine
+                        .shard
+                        .open_partitions(id)
+                        .filter(needs_check)
+                        .cloned(),
+                );
             });
         }
 
         request.checked_transaction = Some(checked_transaction);
         let deadline = Deadline::after(LEADERS_TIMEOUT);
         let open_transactions = loop {
-            match self.fetch_open_transactions(request.producer.id, &partitions).await {
+            match self
+                .fetch_open_transactions(request.producer.id, &partitions)
+                .await
+            {
                 Some(open_transactions) => break open_transactions,
                 // A retriable error, so that the client tries again when the partitions have leaders.
                 None if deadline.has_passed() => {
@@ -91,11 +102,15 @@ impl Transactions {
 
         // The coordinator has summed these checksums when it added the partitions. A difference shows an election since, which may have lost all records of the transaction in a partition, or its first ones.
         let checksums = self.election_checksums(&partitions);
-        let current_checksum: i64 =
-            checksums.iter().map(|(_, checksum)| i64::from(*checksum)).sum();
+        let current_checksum: i64 = checksums
+            .iter()
+            .map(|(_, checksum)| i64::from(*checksum))
+            .sum();
         let has_new_election = current_checksum != stored_checksum;
         if has_new_election
-            || open_transactions.iter().any(|(_, transaction)| transaction.spans_unclean_election)
+            || open_transactions
+                .iter()
+                .any(|(_, transaction)| transaction.spans_unclean_election)
         {
             return Err(TransactionError::Abortable);
         }
@@ -157,15 +172,26 @@ impl Transactions {
         for topic_partition in partitions {
             let (topic, index) = topic_partition;
             if let Some(partition) = image.topic(topic).and_then(|topic| topic.partition(*index)) {
-                by_leader.entry(partition.leader?).or_default().push(topic_partition.clone());
+                by_leader
+                    .entry(partition.leader?)
+                    .or_default()
+                    .push(topic_partition.clone());
             }
         }
 
         let calls =
             by_leader.into_iter().map(async |(leader, partitions)| {
-                let request = FindOpenTransactions { producer, partitions: partitions.clone() };
-                let transactions =
-                    self.node.link().call(leader, &request, NODE_TIMEOUT).await.ok()?.ok()?;
+                let request = FindOpenTransactions {
+                    producer,
+                    partitions: partitions.clone(),
+                };
+                let transactions = self
+                    .node
+                    .link()
+                    .call(leader, &request, NODE_TIMEOUT)
+                    .await
+                    .ok()?
+                    .ok()?;
                 Some(partitions.into_iter().zip(transactions).filter_map(
                     |(topic_partition, transaction)| Some((topic_partition, transaction?)),
                 ))
@@ -196,7 +222,9 @@ impl Transactions {
                 Some(log) => log,
                 None => {
                     let opened = self.replicas.cold_reads.run(move || partition.log()).await;
-                    opened.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?
+                    opened
+                        .map_err(|error| error.to_string())?
+                        .map_err(|error| error.to_string())?
                 }
             };
             transactions.push(open_transaction_in(&log, producer, election_epoch));
@@ -217,20 +245,31 @@ impl Transactions {
             let topic = image.topic(name)?.id;
             let epoch =
                 Some(unclean_election_epoch(&image, topic, *index).0).filter(|epoch| *epoch > 0)?;
-            let parts = [&topic.0.as_bytes()[..], &index.to_be_bytes(), &epoch.to_be_bytes()];
+            let parts = [
+                &topic.0.as_bytes()[..],
+                &index.to_be_bytes(),
+                &epoch.to_be_bytes(),
+            ];
             Some((partition.clone(), records::crc::crc32c_parts(&parts)))
         };
         partitions.iter().filter_map(with_checksum).collect()
     }
 
     fn election_epoch_of(&self, partition: &Partition) -> LeaderEpoch {
-        unclean_election_epoch(&self.node.image(), partition.id().topic_id, partition.id().index)
+        unclean_election_epoch(
+            &self.node.image(),
+            partition.id().topic_id,
+            partition.id().index,
+        )
     }
 }
 
 impl OpenTransaction {
     fn start(self) -> TransactionStart {
-        TransactionStart { offset: Offset(self.offset), epoch: self.epoch.map(LeaderEpoch) }
+        TransactionStart {
+            offset: Offset(self.offset),
+            epoch: self.epoch.map(LeaderEpoch),
+        }
     }
 }
 

@@ -34,7 +34,9 @@ impl Site {
     async fn with_jobs(count: usize) -> Site {
         let site = Site::new().await;
         for _ in 0..count {
-            site.write(BatchBuilder::new(Codec::None), None).await.expect("taken");
+            site.write(BatchBuilder::new(Codec::None), None)
+                .await
+                .expect("taken");
         }
         site
     }
@@ -42,16 +44,24 @@ impl Site {
     /// Leases all records that are free, once there is one. Returns their offsets.
     async fn lease(&self, token: i64) -> Vec<i64> {
         let leases = &self.broker.drivers().leases;
-        let subscription =
-            leases.subscribe(&group(), self.jobs().id().topic_id, &[0]).expect("room");
+        let subscription = leases
+            .subscribe(&group(), self.jobs().id().topic_id, &[0])
+            .expect("room");
         let until = self.broker.env().clock.monotonic() + Duration::from_secs(600);
         let lease = Lease::new(token, until);
         let leased = eventually("a record is free", async || {
-            let leased =
-                subscription.lease(&[0], PartitionOrder::Strict, &lease, 10, &Everything).await;
-            leased.expect("readable").filter(|records| !records.is_empty())
+            let leased = subscription
+                .lease(&[0], PartitionOrder::Strict, &lease, 10, &Everything)
+                .await;
+            leased
+                .expect("readable")
+                .filter(|records| !records.is_empty())
         });
-        leased.await.iter().map(|record| record.entry.offset.0).collect()
+        leased
+            .await
+            .iter()
+            .map(|record| record.entry.offset.0)
+            .collect()
     }
 
     async fn settle(
@@ -60,10 +70,19 @@ impl Site {
         token: i64,
         verdict: AcknowledgeType,
     ) -> Result<(), SettleError> {
-        let queue = QueueId { topic: self.jobs().id().topic_id.0.into_bytes(), partition: 0 };
+        let queue = QueueId {
+            topic: self.jobs().id().topic_id.0.into_bytes(),
+            partition: 0,
+        };
         let leases = &self.broker.drivers().leases;
         leases
-            .update_lease(&group(), queue, Offset(offset), token, LeaseUpdate::Settle(verdict))
+            .update_lease(
+                &group(),
+                queue,
+                Offset(offset),
+                token,
+                LeaseUpdate::Settle(verdict),
+            )
             .await
     }
 }
@@ -74,9 +93,18 @@ async fn only_the_holder_of_a_lease_settles_its_record() {
     assert_eq!(site.lease(100).await, [0, 1]);
 
     assert!(site.settle(0, 200, AcknowledgeType::Accept).await.is_err());
-    site.settle(1, 100, AcknowledgeType::Release).await.expect("held");
-    assert_eq!(site.lease(200).await, [1], "the other record is still leased");
-    assert!(site.settle(1, 100, AcknowledgeType::Accept).await.is_err(), "the first lease is over");
+    site.settle(1, 100, AcknowledgeType::Release)
+        .await
+        .expect("held");
+    assert_eq!(
+        site.lease(200).await,
+        [1],
+        "the other record is still leased"
+    );
+    assert!(
+        site.settle(1, 100, AcknowledgeType::Accept).await.is_err(),
+        "the first lease is over"
+    );
     site.broker.stop().await;
 }
 
@@ -84,9 +112,11 @@ async fn only_the_holder_of_a_lease_settles_its_record() {
 async fn settled_leases_stay_settled_through_a_power_cut() {
     let site = Site::with_jobs(3).await;
     assert_eq!(site.lease(100).await, [0, 1, 2]);
-    for (offset, verdict) in
-        [(0, AcknowledgeType::Release), (2, AcknowledgeType::Release), (1, AcknowledgeType::Accept)]
-    {
+    for (offset, verdict) in [
+        (0, AcknowledgeType::Release),
+        (2, AcknowledgeType::Release),
+        (1, AcknowledgeType::Accept),
+    ] {
         site.settle(offset, 100, verdict).await.expect("held");
     }
 

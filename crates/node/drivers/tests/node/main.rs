@@ -21,21 +21,34 @@ struct Site {
 impl Site {
     async fn new() -> Site {
         let site = Site::start(Sim::new(1)).await;
-        let topic =
-            CreateTopic { name: "jobs".to_owned(), partitions: Some(1), ..CreateTopic::default() };
-        let mut created =
-            site.broker.replicas().create_topics(vec![topic], &SubmitMode::Apply).await;
+        let topic = CreateTopic {
+            name: "jobs".to_owned(),
+            partitions: Some(1),
+            ..CreateTopic::default()
+        };
+        let mut created = site
+            .broker
+            .replicas()
+            .create_topics(vec![topic], &SubmitMode::Apply)
+            .await;
         created.remove(0).expect("a new topic");
         site
     }
 
     async fn start(sim: Sim) -> Site {
         let mut settings = Settings::new();
-        for (key, value) in [("log.dirs", "/data"), ("transaction.state.log.num.partitions", "1")] {
-            settings.set(key, value, Source::Default).expect("a setting");
+        for (key, value) in [
+            ("log.dirs", "/data"),
+            ("transaction.state.log.num.partitions", "1"),
+        ] {
+            settings
+                .set(key, value, Source::Default)
+                .expect("a setting");
         }
         let config = BrokerConfig::from_settings(settings).expect("settings that go together");
-        let broker = Broker::start(sim.env(), config, Vec::new()).await.expect("the node starts");
+        let broker = Broker::start(sim.env(), config, Vec::new())
+            .await
+            .expect("the node starts");
         Site { sim, broker }
     }
 
@@ -47,7 +60,10 @@ impl Site {
     }
 
     fn jobs(&self) -> Arc<Partition> {
-        let topic = self.broker.topic(TopicRef::Name("jobs")).expect("the topic");
+        let topic = self
+            .broker
+            .topic(TopicRef::Name("jobs"))
+            .expect("the topic");
         topic.leader_partition(0).expect("its partition")
     }
 
@@ -57,10 +73,21 @@ impl Site {
         mut batch: BatchBuilder,
         admission: TransactionVerification,
     ) -> Result<Offset, PartitionAppendError> {
-        batch.push(Timestamp(self.broker.env().clock.wall_ms()), None, Some(b"job"), &[]);
-        let appended =
-            append(&self.jobs(), &batch.build().expect("a batch"), Acks::All, admission)?;
-        wait_for_acks(&self.jobs(), appended.end_offset, appended.epoch).await.expect("stored");
+        batch.push(
+            Timestamp(self.broker.env().clock.wall_ms()),
+            None,
+            Some(b"job"),
+            &[],
+        );
+        let appended = append(
+            &self.jobs(),
+            &batch.build().expect("a batch"),
+            Acks::All,
+            admission,
+        )?;
+        wait_for_acks(&self.jobs(), appended.end_offset, appended.epoch)
+            .await
+            .expect("stored");
         Ok(appended.info.first_offset)
     }
 }

@@ -18,7 +18,12 @@ const ADDED_BY_CLIENT: i8 = 1;
 impl Site {
     async fn new_producer(&self) -> Producer {
         // The topic exists already after a restart.
-        drop(self.broker.replicas().auto_create(TRANSACTION_STATE_TOPIC).await);
+        drop(
+            self.broker
+                .replicas()
+                .auto_create(TRANSACTION_STATE_TOPIC)
+                .await,
+        );
         let request = TransactionRequest::Init(InitRequest {
             transactional_id: ID.to_owned(),
             timeout_ms: 600_000,
@@ -26,7 +31,13 @@ impl Site {
             unused_producer_id: None,
         });
         eventually("the producer has an id", async || {
-            match self.broker.drivers().transactions.handle_client_request(request.clone()).await {
+            match self
+                .broker
+                .drivers()
+                .transactions
+                .handle_client_request(request.clone())
+                .await
+            {
                 TransactionReply::Init(producer) => producer.ok(),
                 other => panic!("{other:?}"),
             }
@@ -39,10 +50,16 @@ impl Site {
         producer: Producer,
         version: i8,
     ) -> Result<TransactionVerification, VerificationError> {
-        let participant =
-            TransactionalProducer { transactional_id: ID.to_owned(), producer, version };
+        let participant = TransactionalProducer {
+            transactional_id: ID.to_owned(),
+            producer,
+            version,
+        };
         let transactions = &self.broker.drivers().transactions;
-        transactions.join_transaction(&participant, &[self.jobs()]).await.remove(0)
+        transactions
+            .join_transaction(&participant, &[self.jobs()])
+            .await
+            .remove(0)
     }
 
     /// Begins a transaction with one record.
@@ -50,13 +67,19 @@ impl Site {
         let producer = self.new_producer().await;
         let admission = self.join(producer, ADDED_BY_LEADER).await.expect("added");
         let batch = BatchBuilder::new(Codec::None).producer(producer.id, producer.epoch, 0);
-        self.write(batch.transactional(), admission).await.expect("taken");
+        self.write(batch.transactional(), admission)
+            .await
+            .expect("taken");
         producer
     }
 
     async fn until_stable(&self, end: i64) {
         let is_stable = async || {
-            let stable = self.broker.replicas().last_stable_offset(&self.jobs()).await;
+            let stable = self
+                .broker
+                .replicas()
+                .last_stable_offset(&self.jobs())
+                .await;
             (stable.ok()? == Offset(end)).then_some(())
         };
         eventually("the marker is written", is_stable).await;
@@ -67,10 +90,16 @@ impl Site {
 async fn a_partition_takes_no_record_of_a_transaction_that_it_is_not_in() {
     let site = Site::new().await;
     let first = site.new_producer().await;
-    assert_eq!(site.join(first, ADDED_BY_CLIENT).await.err(), Some(VerificationError::Missing));
+    assert_eq!(
+        site.join(first, ADDED_BY_CLIENT).await.err(),
+        Some(VerificationError::Missing)
+    );
 
     site.new_producer().await;
-    assert_eq!(site.join(first, ADDED_BY_LEADER).await.err(), Some(VerificationError::Fenced));
+    assert_eq!(
+        site.join(first, ADDED_BY_LEADER).await.err(),
+        Some(VerificationError::Fenced)
+    );
     site.broker.stop().await;
 }
 
@@ -78,7 +107,11 @@ async fn a_partition_takes_no_record_of_a_transaction_that_it_is_not_in() {
 async fn a_commit_gets_its_marker_although_the_power_fails_after_the_answer() {
     let site = Site::new().await;
     let producer = site.begin().await;
-    assert_eq!(site.jobs().last_stable_offset(), Offset(0), "readers wait for the outcome");
+    assert_eq!(
+        site.jobs().last_stable_offset(),
+        Offset(0),
+        "readers wait for the outcome"
+    );
     let end = TransactionRequest::End(EndRequest {
         transactional_id: ID.to_owned(),
         producer,
@@ -88,7 +121,12 @@ async fn a_commit_gets_its_marker_although_the_power_fails_after_the_answer() {
         starts: Default::default(),
         unused_producer_id: None,
     });
-    let reply = site.broker.drivers().transactions.handle_client_request(end).await;
+    let reply = site
+        .broker
+        .drivers()
+        .transactions
+        .handle_client_request(end)
+        .await;
     assert!(matches!(reply, TransactionReply::End(Ok(_))), "{reply:?}");
 
     let site = site.cut_power().await;

@@ -16,7 +16,14 @@ pub(super) fn all_metrics(protocol_metrics: &[&'static Metric]) -> Vec<&'static 
 #[must_use]
 pub fn metric_and_alert_names(protocol_metrics: &[&'static Metric]) -> Vec<&'static str> {
     let names_of = |metric: &'static Metric| {
-        [Some(metric.name), metric.alert.as_ref().map(|alert| alert.name)]
+        [
+            Some(metric.name),
+            metric.alert.as_ref().map(|alert| alert.name),
+        ]
     };
-    all_metrics(protocol_metrics).into_iter().flat_map(names_of).flatten().collect()
+    all_metrics(protocol_metrics)
+        .into_iter()
+        .flat_map(names_of)
+        .flatten()
+        .collect()
 }

@@ -37,7 +37,11 @@ pub(super) static METRICS: &[Metric] = &[
 
 fn add_broker_info(scrape: &Scrape, out: &mut Samples<'_>) {
     for node in scrape.broker.image().brokers().filter(|node| !node.fenced) {
-        let address = scrape.broker.local_node().address_of(node.id).unwrap_or_default();
+        let address = scrape
+            .broker
+            .local_node()
+            .address_of(node.id)
+            .unwrap_or_default();
         out.add(&[("id", &node.id.to_string()), ("address", &address)], 1);
     }
 }

@@ -39,16 +39,29 @@ fn data_source() -> Value {
 fn build_panel(index: usize, metric: &Metric, title: &str, group_by: &str) -> Value {
     let series = format!(r#"{}{{job="$job"}}"#, series_name(metric));
     let rate = format!("rate({series}[$__rate_interval])");
-    let unit_for = |bytes_unit| if metric.name.ends_with("_bytes") { bytes_unit } else { "short" };
-    let (query, unit) = match metric.kind {
-        MetricType::Histogram => {
-            (format!("histogram_quantile(0.99, sum by (le, {group_by}) ({rate}))"), "s")
+    let unit_for = |bytes_unit| {
+        if metric.name.ends_with("_bytes") {
+            bytes_unit
+        } else {
+            "short"
         }
+    };
+    let (query, unit) = match metric.kind {
+        MetricType::Histogram => (
+            format!("histogram_quantile(0.99, sum by (le, {group_by}) ({rate}))"),
+            "s",
+        ),
         MetricType::Counter => (format!("sum by ({group_by}) ({rate})"), unit_for("Bps")),
-        _ => (format!("topk(20, sum by ({group_by}) ({series}))"), unit_for("bytes")),
+        _ => (
+            format!("topk(20, sum by ({group_by}) ({series}))"),
+            unit_for("bytes"),
+        ),
     };
 
-    let legend: Vec<_> = group_by.split(", ").map(|label| ["{{", label, "}}"].concat()).collect();
+    let legend: Vec<_> = group_by
+        .split(", ")
+        .map(|label| ["{{", label, "}}"].concat())
+        .collect();
     json!({
         "id": index + 1,
         "type": "timeseries",
@@ -65,17 +78,19 @@ fn build_panel(index: usize, metric: &Metric, title: &str, group_by: &str) -> Va
 /// Builds a rule file for Prometheus, which reads JSON as YAML, with the alert of each metric that declares one. `protocol_metrics` are added to the node's own.
 #[must_use]
 pub fn alert_rules(protocol_metrics: &[&'static Metric]) -> Value {
-    let rules = all_metrics(protocol_metrics).into_iter().filter_map(|metric| {
-        let alert = metric.alert.as_ref()?;
-        Some(json!({
-            "alert": alert.name,
-            // In the expression of an alert, `$` stands for its metric.
-            "expr": alert.expression.replace('$', &series_name(metric)),
-            "for": alert.for_duration,
-            "labels": { "severity": alert.severity },
-            "annotations": { "summary": alert.advice },
-        }))
-    });
+    let rules = all_metrics(protocol_metrics)
+        .into_iter()
+        .filter_map(|metric| {
+            let alert = metric.alert.as_ref()?;
+            Some(json!({
+                "alert": alert.name,
+                // In the expression of an alert, `$` stands for its metric.
+                "expr": alert.expression.replace('$', &series_name(metric)),
+                "for": alert.for_duration,
+                "labels": { "severity": alert.severity },
+                "annotations": { "summary": alert.advice },
+            }))
+        });
     json!({ "groups": [{ "name": "walser", "rules": rules.collect::<Vec<_>>() }] })
 }
 

@@ -72,7 +72,10 @@ pub const fn gauge(name: &'static str, help: &'static str, read_samples: ReadSam
 /// Defines a counter. Its name gets `_total`.
 #[must_use]
 pub const fn counter(name: &'static str, help: &'static str, read_samples: ReadSamples) -> Metric {
-    Metric { kind: MetricType::Counter, ..gauge(name, help, read_samples) }
+    Metric {
+        kind: MetricType::Counter,
+        ..gauge(name, help, read_samples)
+    }
 }
 
 pub(super) const fn histogram(
@@ -80,22 +83,34 @@ pub(super) const fn histogram(
     help: &'static str,
     read_samples: ReadSamples,
 ) -> Metric {
-    Metric { kind: MetricType::Histogram, ..gauge(name, help, read_samples) }
+    Metric {
+        kind: MetricType::Histogram,
+        ..gauge(name, help, read_samples)
+    }
 }
 
 impl Metric {
     pub(super) const fn min_view(self, view: ScrapeView) -> Metric {
-        Metric { min_view: view, ..self }
+        Metric {
+            min_view: view,
+            ..self
+        }
     }
 
     pub(super) const fn strimzi_name(self, name: &'static str) -> Metric {
-        Metric { strimzi_name: Some(name), ..self }
+        Metric {
+            strimzi_name: Some(name),
+            ..self
+        }
     }
 
     /// Shows the metric on the dashboard, with one line for each value of the labels `group_by`.
     #[must_use]
     pub const fn panel(self, title: &'static str, group_by: &'static str) -> Metric {
-        Metric { panel: Some((title, group_by)), ..self }
+        Metric {
+            panel: Some((title, group_by)),
+            ..self
+        }
     }
 
     /// Adds a Prometheus alert rule to the metric, with the `advice` for the operator. In the PromQL `expression`, `$` stands for the metric.
@@ -105,7 +120,16 @@ impl Metric {
         [name, severity, expression, for_duration]: [&'static str; 4],
         advice: &'static str,
     ) -> Metric {
-        Metric { alert: Some(Alert { name, severity, expression, for_duration, advice }), ..self }
+        Metric {
+            alert: Some(Alert {
+                name,
+                severity,
+                expression,
+                for_duration,
+                advice,
+            }),
+            ..self
+        }
     }
 }
 
@@ -134,9 +158,18 @@ impl Samples<'_> {
 
     /// Adds a sample with labels to a histogram of durations, converted from microseconds to seconds.
     pub(super) fn add_durations(&mut self, labels: &[(&str, &str)], totals: &TimingTotals) {
-        let seconds = |us: u64| if us == u64::MAX { f64::INFINITY } else { us as f64 / 1e6 };
-        let buckets: Vec<_> =
-            BUCKET_BOUNDS_US.into_iter().map(seconds).zip(totals.buckets).collect();
+        let seconds = |us: u64| {
+            if us == u64::MAX {
+                f64::INFINITY
+            } else {
+                us as f64 / 1e6
+            }
+        };
+        let buckets: Vec<_> = BUCKET_BOUNDS_US
+            .into_iter()
+            .map(seconds)
+            .zip(totals.buckets)
+            .collect();
         let sum = seconds(totals.sum_us);
         let count = totals.buckets.iter().sum();
         self.write_sample(labels, &|encoder| {
@@ -156,7 +189,10 @@ impl Samples<'_> {
         let labels: Vec<_> = sanitized.collect();
         let result = match labels[..] {
             [] => encode(&mut self.encoder),
-            _ => self.encoder.encode_family(&labels).and_then(|mut family| encode(&mut family)),
+            _ => self
+                .encoder
+                .encode_family(&labels)
+                .and_then(|mut family| encode(&mut family)),
         };
         self.result = self.result.and(result);
     }

@@ -26,7 +26,14 @@ impl Scrape {
         view: ScrapeView,
         protocol_metrics: Vec<&'static Metric>,
     ) -> Scrape {
-        Scrape { broker, survey, caller, view, collected: None, protocol_metrics }
+        Scrape {
+            broker,
+            survey,
+            caller,
+            view,
+            collected: None,
+            protocol_metrics,
+        }
     }
 
     /// Calls `visit` with each state machine of one kind that this node runs.
@@ -46,7 +53,9 @@ impl Scrape {
     }
 
     fn may_describe(&self, resource: Resource<'_>) -> bool {
-        self.broker.guard().permits(&self.caller, Action::Describe, resource)
+        self.broker
+            .guard()
+            .permits(&self.caller, Action::Describe, resource)
     }
 
     /// Whether this scrape includes what `node` leads or coordinates. The exporter's view has all nodes, the others only this one.
@@ -55,18 +64,29 @@ impl Scrape {
     }
 
     fn group_label(&self) -> &'static str {
-        if self.view == ScrapeView::Exporter { "consumergroup" } else { "group" }
+        if self.view == ScrapeView::Exporter {
+            "consumergroup"
+        } else {
+            "group"
+        }
     }
 
     pub(super) fn local_node_stat(&self, value: fn(&NodeStats) -> usize) -> usize {
-        self.survey.nodes.get(&self.broker.node_id()).map_or(0, value)
+        self.survey
+            .nodes
+            .get(&self.broker.node_id())
+            .map_or(0, value)
     }
 
     /// Returns `value`, a statistic of the whole cluster, on the controller and 0 elsewhere, so that a sum over all nodes counts it once.
     pub(super) fn only_on_controller(&self, value: usize) -> usize {
         let is_controller =
             self.broker.local_node().quorum_status().leader == Some(self.broker.node_id());
-        if is_controller && !self.broker.local_node().is_cut_off_from_quorum() { value } else { 0 }
+        if is_controller && !self.broker.local_node().is_cut_off_from_quorum() {
+            value
+        } else {
+            0
+        }
     }
 
     /// Adds a sample for each of this node's disks for which `value_of` has one.
@@ -75,8 +95,12 @@ impl Scrape {
         out: &mut Samples<'_>,
         value_of: fn(&DiskStats) -> Option<u64>,
     ) {
-        for disk in
-            self.survey.nodes.get(&self.broker.node_id()).iter().flat_map(|node| &node.disks)
+        for disk in self
+            .survey
+            .nodes
+            .get(&self.broker.node_id())
+            .iter()
+            .flat_map(|node| &node.disks)
         {
             if let Some(value) = value_of(disk) {
                 out.add(&[("dir", &disk.path)], value);
@@ -87,7 +111,13 @@ impl Scrape {
     pub(super) fn add_backup_age(&self, out: &mut Samples<'_>) {
         if let Some(time_ms) = self.broker.image().backed_up_ms() {
             out.add_unlabeled(
-                self.broker.local_node().env.clock.wall_ms().saturating_sub(time_ms) / 1_000,
+                self.broker
+                    .local_node()
+                    .env
+                    .clock
+                    .wall_ms()
+                    .saturating_sub(time_ms)
+                    / 1_000,
             );
         }
     }
@@ -127,7 +157,10 @@ impl Scrape {
     }
 
     pub(super) fn visible_topics(&self) -> impl Iterator<Item = &Arc<TopicImage>> {
-        self.survey.image.topics().filter(|topic| self.may_describe(Resource::topic(&topic.name)))
+        self.survey
+            .image
+            .topics()
+            .filter(|topic| self.may_describe(Resource::topic(&topic.name)))
     }
 
     /// The partitions of `topic` that this scrape reports, each with its index, its metadata and the offsets that its leader has reported. The view that imitates kafka_exporter has all. The others have those with records that this node leads.
@@ -136,9 +169,15 @@ impl Scrape {
         topic: &'a TopicImage,
     ) -> impl Iterator<Item = (i32, &'a PartitionImage, Option<PartitionOffsets>)> {
         let topic_stats = self.survey.topic(topic.id);
-        let partitions = (0..).zip(&topic.partitions).map(|(partition_index, partition)| {
-            (partition_index, partition, topic_stats.partition_offsets(partition_index))
-        });
+        let partitions = (0..)
+            .zip(&topic.partitions)
+            .map(|(partition_index, partition)| {
+                (
+                    partition_index,
+                    partition,
+                    topic_stats.partition_offsets(partition_index),
+                )
+            });
         partitions.filter(|(_, partition, offsets)| {
             let is_included =
                 self.view == ScrapeView::Exporter || offsets.is_some_and(|offsets| offsets.end > 0);
@@ -156,7 +195,10 @@ impl Scrape {
             for (partition_index, partition, offsets) in self.reported_partitions(topic) {
                 if let Some(value) = value_of(partition, offsets) {
                     out.add(
-                        &[("topic", &topic.name), ("partition", &partition_index.to_string())],
+                        &[
+                            ("topic", &topic.name),
+                            ("partition", &partition_index.to_string()),
+                        ],
                         value,
                     );
                 }
@@ -166,8 +208,11 @@ impl Scrape {
 
     /// The groups that this scrape reports: those that the caller may describe and, except in the exporter's view, this node coordinates.
     fn reported_groups(&self) -> impl Iterator<Item = &GroupStats> {
-        let groups =
-            self.survey.groups.iter().filter(|group| self.reports_for(Some(group.coordinator)));
+        let groups = self
+            .survey
+            .groups
+            .iter()
+            .filter(|group| self.reports_for(Some(group.coordinator)));
         groups.filter(|group| self.may_describe(Resource::group(&group.name)))
     }
 
@@ -183,10 +228,15 @@ impl Scrape {
     /// The labels and the positions of each pair of a reported consumer group and a topic that the caller may describe.
     fn subscriptions(&self) -> impl Iterator<Item = ([(&str, &str); 2], &[GroupPosition])> {
         self.reported_groups().flat_map(|group| {
-            let topics =
-                group.topics.iter().filter(|(topic, _)| self.may_describe(Resource::topic(topic)));
+            let topics = group
+                .topics
+                .iter()
+                .filter(|(topic, _)| self.may_describe(Resource::topic(topic)));
             topics.map(|(topic, positions)| {
-                ([(self.group_label(), &*group.name), ("topic", &**topic)], &positions[..])
+                (
+                    [(self.group_label(), &*group.name), ("topic", &**topic)],
+                    &positions[..],
+                )
             })
         })
     }
@@ -198,7 +248,13 @@ impl Scrape {
         value_of: fn(&GroupPosition) -> Option<i64>,
     ) {
         for (labels, positions) in self.subscriptions() {
-            out.add(&labels, positions.iter().filter_map(value_of).fold(0, i64::saturating_add));
+            out.add(
+                &labels,
+                positions
+                    .iter()
+                    .filter_map(value_of)
+                    .fold(0, i64::saturating_add),
+            );
         }
     }
 
@@ -213,7 +269,10 @@ impl Scrape {
                 .iter()
                 .filter_map(|position| Some((position.partition, value_of(position)?)))
             {
-                out.add(&[group, topic, ("partition", &partition_index.to_string())], value);
+                out.add(
+                    &[group, topic, ("partition", &partition_index.to_string())],
+                    value,
+                );
             }
         }
     }

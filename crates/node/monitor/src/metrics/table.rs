@@ -247,7 +247,12 @@ fn add_cpu_time(scrape: &Scrape, out: &mut Samples<'_>) {
 }
 
 fn add_longest_memory_wait(scrape: &Scrape, out: &mut Samples<'_>) {
-    let seconds = scrape.broker.budget().wait_stats().longest_wait.as_secs_f64();
+    let seconds = scrape
+        .broker
+        .budget()
+        .wait_stats()
+        .longest_wait
+        .as_secs_f64();
     out.write_sample(&[], &|encoder| encoder.encode_gauge(&seconds));
 }
 
@@ -255,7 +260,11 @@ fn add_longest_memory_wait(scrape: &Scrape, out: &mut Samples<'_>) {
 fn add_sync_times(scrape: &Scrape, out: &mut Samples<'_>) {
     let now = scrape.broker.env().clock.monotonic();
     for dir in scrape.broker.log_dirs().dirs() {
-        let seconds = dir.latency().average(now).max(dir.latency().stalled_for(now)).as_secs_f64();
+        let seconds = dir
+            .latency()
+            .average(now)
+            .max(dir.latency().stalled_for(now))
+            .as_secs_f64();
         out.write_sample(&[("dir", &dir.path().to_string_lossy())], &|encoder| {
             encoder.encode_gauge(&seconds)
         });
@@ -304,7 +313,10 @@ fn add_bucket_sizes(scrape: &Scrape, out: &mut Samples<'_>) {
 /// Adds a sample for each reported partition: 1 if `compare` is true of its number of in-sync replicas and its `min.insync.replicas`, and otherwise 0.
 fn add_isr_comparison(scrape: &Scrape, out: &mut Samples<'_>, compare: fn(&usize, &usize) -> bool) {
     for topic in scrape.visible_topics() {
-        let Ok(config) = scrape.broker.topic(TopicRef::Id(topic.id)).map(|topic| topic.config())
+        let Ok(config) = scrape
+            .broker
+            .topic(TopicRef::Id(topic.id))
+            .map(|topic| topic.config())
         else {
             continue;
         };
@@ -314,7 +326,10 @@ fn add_isr_comparison(scrape: &Scrape, out: &mut Samples<'_>, compare: fn(&usize
                 &config.min_in_sync(topic.replication_factor(partition_index)),
             );
             out.add(
-                &[("topic", &topic.name), ("partition", &partition_index.to_string())],
+                &[
+                    ("topic", &topic.name),
+                    ("partition", &partition_index.to_string()),
+                ],
                 is_match,
             );
         }

@@ -24,7 +24,9 @@ impl MetadataApplier {
         changes: &[PartitionRef],
         pending_switch: &mut PendingSwitch,
     ) {
-        let Some(topic) = self.replicas.topics.topic(TopicRef::Id(topic_image.id)) else { return };
+        let Some(topic) = self.replicas.topics.topic(TopicRef::Id(topic_image.id)) else {
+            return;
+        };
         let mut locations = topic.locations();
         let mut locations_changed = false;
         let mut old_copies = Vec::new();
@@ -32,9 +34,12 @@ impl MetadataApplier {
 
         for change in changes {
             let partition_index = change.partition;
-            let Some(partition) = change.image() else { continue };
-            let Some(location) =
-                usize::try_from(partition_index).ok().and_then(|index| locations.get_mut(index))
+            let Some(partition) = change.image() else {
+                continue;
+            };
+            let Some(location) = usize::try_from(partition_index)
+                .ok()
+                .and_then(|index| locations.get_mut(index))
             else {
                 continue;
             };
@@ -93,8 +98,13 @@ impl MetadataApplier {
             }
 
             let log_config = Arc::new(config.log.clone());
-            *location =
-                self.open_partition(topic_image, &config, &log_config, partition_index, partition);
+            *location = self.open_partition(
+                topic_image,
+                &config,
+                &log_config,
+                partition_index,
+                partition,
+            );
             locations_changed = true;
         }
 
@@ -142,15 +152,24 @@ impl MetadataApplier {
             partition.leader == Some(this_node)
                 && !partition.isr.contains(node)
                 && (is_added_by_reassignment(*node)
-                    || config.throttled_leaders.contains(partition_index, this_node.0))
+                    || config
+                        .throttled_leaders
+                        .contains(partition_index, this_node.0))
         };
         let is_out_of_sync = !partition.isr.contains(&this_node);
         PartitionThrottle {
-            followers: partition.replicas.iter().copied().filter(is_throttled_follower).collect(),
+            followers: partition
+                .replicas
+                .iter()
+                .copied()
+                .filter(is_throttled_follower)
+                .collect(),
             is_out_of_sync,
             is_follower_throttled: is_out_of_sync
                 && (is_added_by_reassignment(this_node)
-                    || config.throttled_followers.contains(partition_index, this_node.0)),
+                    || config
+                        .throttled_followers
+                        .contains(partition_index, this_node.0)),
         }
     }
 
@@ -180,14 +199,20 @@ impl MetadataApplier {
     ) {
         // If the partition comes back, its records may be less compacted than these.
         self.replicas.cleaners.forget_topic(&topic.name);
-        let result = self.quarantine_if_diverged(storage, topic, partition_index).and_then(|()| {
-            if self.is_last_spare_copy(topic, partition_index) {
-                // Only sets the files aside. They are deleted once the new copy is in sync.
-                storage.dir.replace_partition(&topic.name, topic.id.0, partition_index)
-            } else {
-                storage.dir.delete_partitions(&topic.name, topic.id.0, &[partition_index])
-            }
-        });
+        let result = self
+            .quarantine_if_diverged(storage, topic, partition_index)
+            .and_then(|()| {
+                if self.is_last_spare_copy(topic, partition_index) {
+                    // Only sets the files aside. They are deleted once the new copy is in sync.
+                    storage
+                        .dir
+                        .replace_partition(&topic.name, topic.id.0, partition_index)
+                } else {
+                    storage
+                        .dir
+                        .delete_partitions(&topic.name, topic.id.0, &[partition_index])
+                }
+            });
         if let Err(error) = result {
             tracing::error!(
                 topic = %topic.name, partition = partition_index, %error,
@@ -198,7 +223,9 @@ impl MetadataApplier {
 
     /// Whether this node's replica was dropped to be copied from scratch while at most one other is in sync, so that its old files are the only spare copy.
     fn is_last_spare_copy(&self, topic: &TopicImage, partition_index: i32) -> bool {
-        let Some(partition) = topic.partition(partition_index) else { return false };
+        let Some(partition) = topic.partition(partition_index) else {
+            return false;
+        };
         self.is_awaiting_new_copy(topic, partition_index)
             && !partition.replicas.contains(&self.node.id)
             && partition.isr.len() < 2
@@ -206,7 +233,9 @@ impl MetadataApplier {
 
     /// Whether this node is to have a replica of the partition once any reassignment is complete, and is not in the in-sync set yet.
     fn is_awaiting_new_copy(&self, topic: &TopicImage, partition_index: i32) -> bool {
-        let Some(partition) = topic.partition(partition_index) else { return false };
+        let Some(partition) = topic.partition(partition_index) else {
+            return false;
+        };
         let reassignment = topic.reassignments.get(&partition_index);
         let replicas =
             reassignment.map_or(&partition.replicas, |reassignment| &reassignment.target);
@@ -246,7 +275,9 @@ impl MetadataApplier {
         };
 
         let config = self.node.config().topic_defaults.log.clone();
-        let log = storage.dir.open_log(&topic.name, partition_index, topic.id.0, config)?;
+        let log = storage
+            .dir
+            .open_log(&topic.name, partition_index, topic.id.0, config)?;
         if log.log_start() < log.log_end()
             && log.epoch_for_offset(log.log_end() - 1) < Some(unclean_epoch)
         {
@@ -271,7 +302,9 @@ impl MetadataApplier {
                     continue;
                 };
 
-                let Some(partition) = topic.partition(partition_index) else { continue };
+                let Some(partition) = topic.partition(partition_index) else {
+                    continue;
+                };
                 let is_redundant = if partition.replicas.contains(&self.node.id) {
                     let replica = self
                         .replicas

@@ -91,7 +91,9 @@ impl AsRef<[u8]> for ReservedBytes {
 
 impl Deliveries {
     pub(super) fn new(capacity: usize) -> Deliveries {
-        let used_by_owner = (0..2 * OWNER_BUCKET_COUNT).map(|_| AtomicUsize::new(0)).collect();
+        let used_by_owner = (0..2 * OWNER_BUCKET_COUNT)
+            .map(|_| AtomicUsize::new(0))
+            .collect();
         Deliveries(Arc::new(DeliveryPoolState {
             capacity,
             used_by_owner,
@@ -118,11 +120,12 @@ impl Deliveries {
         let mut reservation = self.new_reservation();
         let mut hasher = DefaultHasher::new();
         // The hasher is not reset, so the second hash covers both the user and the topic.
-        reservation.owner_buckets =
-            Some([(principal, 0), (topic, OWNER_BUCKET_COUNT)].map(|(name, first_bucket)| {
+        reservation.owner_buckets = Some([(principal, 0), (topic, OWNER_BUCKET_COUNT)].map(
+            |(name, first_bucket)| {
                 name.hash(&mut hasher);
                 first_bucket + hasher.finish() as usize % OWNER_BUCKET_COUNT
-            }));
+            },
+        ));
         reservation
     }
 
@@ -180,7 +183,12 @@ impl Deliveries {
     /// Whether a read waits for memory, or the pool is full.
     #[must_use]
     pub fn is_under_pressure(&self) -> bool {
-        self.is_full() || self.0.queue_lengths.iter().any(|length| length.load(Relaxed) > 0)
+        self.is_full()
+            || self
+                .0
+                .queue_lengths
+                .iter()
+                .any(|length| length.load(Relaxed) > 0)
     }
 
     /// Whether messages that cannot wait have taken twice the size of the pool.
@@ -199,8 +207,10 @@ impl Deliveries {
         for queue_index in (0..WAIT_QUEUE_COUNT).filter(|index| {
             self.0.queue_lengths[*index].load(SeqCst) > 0 && self.has_memory_for_queue(*index)
         }) {
-            let first_waker =
-                self.0.wait_queues.lock().wakers[queue_index].values().next().cloned();
+            let first_waker = self.0.wait_queues.lock().wakers[queue_index]
+                .values()
+                .next()
+                .cloned();
             if let Some(waker) = first_waker {
                 waker.wake();
             }
@@ -226,7 +236,10 @@ impl DeliveryReservation {
         let previous_bytes = std::mem::replace(&mut self.bytes, bytes);
         if bytes != previous_bytes {
             // The difference wraps around if it is negative, so adding it subtracts.
-            self.pool.0.used_bytes.fetch_add(bytes.wrapping_sub(previous_bytes), SeqCst);
+            self.pool
+                .0
+                .used_bytes
+                .fetch_add(bytes.wrapping_sub(previous_bytes), SeqCst);
             self.charge_owner(bytes.wrapping_sub(previous_bytes));
         }
         if bytes < previous_bytes {
@@ -253,7 +266,10 @@ impl DeliveryReservation {
         items: &mut [T],
         payload_of: impl Fn(&mut T) -> &mut Bytes,
     ) -> bool {
-        let bytes = items.iter_mut().map(|item| size_of::<T>() + payload_of(item).len()).sum();
+        let bytes = items
+            .iter_mut()
+            .map(|item| size_of::<T>() + payload_of(item).len())
+            .sum();
         // A reservation that already has bytes has waited for them, so it is not rejected again.
         if self.bytes == 0 && !self.try_resize(bytes) {
             return false;
@@ -292,14 +308,21 @@ impl DeliveryReservation {
         }
 
         {
-            let WaitQueues { wakers, last_sequence } = &mut *self.pool.0.wait_queues.lock();
+            let WaitQueues {
+                wakers,
+                last_sequence,
+            } = &mut *self.pool.0.wait_queues.lock();
             let ticket = self.ticket.unwrap_or_else(|| {
                 let queue_index = self.queue_index_for(self.pending_bytes);
                 self.pool.0.queue_lengths[queue_index].fetch_add(1, SeqCst);
                 // Bytes that a user waits for count as used, so that few of its reads queue in front of other users.
                 self.charge_owner(self.pending_bytes);
                 *last_sequence += 1;
-                QueueTicket { queue_index, sequence: *last_sequence, bytes: self.pending_bytes }
+                QueueTicket {
+                    queue_index,
+                    sequence: *last_sequence,
+                    bytes: self.pending_bytes,
+                }
             });
 
             self.ticket = Some(ticket);
@@ -320,7 +343,12 @@ impl DeliveryReservation {
     /// Stops waiting for memory: leaves the wait queue, and wakes the reads that may now be first.
     pub fn cancel_wait(&mut self) {
         self.pending_bytes = 0;
-        if let Some(QueueTicket { queue_index, sequence, bytes }) = self.ticket.take() {
+        if let Some(QueueTicket {
+            queue_index,
+            sequence,
+            bytes,
+        }) = self.ticket.take()
+        {
             self.charge_owner(bytes.wrapping_neg());
             self.pool.0.wait_queues.lock().wakers[queue_index].remove(&sequence);
             self.pool.0.queue_lengths[queue_index].fetch_sub(1, SeqCst);
@@ -337,10 +365,17 @@ impl DeliveryReservation {
 
     /// The index of the wait queue for a read of `bytes`. A higher index has to leave more of the pool free. It rises by one each for a large read, a user that holds over half of the pool, and a user that holds over a sixteenth of it in this topic.
     fn queue_index_for(&self, bytes: usize) -> usize {
-        let DeliveryPoolState { capacity, used_by_owner, .. } = &*self.pool.0;
+        let DeliveryPoolState {
+            capacity,
+            used_by_owner,
+            ..
+        } = &*self.pool.0;
         let is_large = bytes > LARGE_READ_THRESHOLD_BYTES && !self.is_urgent;
-        let owner_limits =
-            self.owner_buckets.into_iter().flatten().zip([capacity / 2, capacity / 16]);
+        let owner_limits = self
+            .owner_buckets
+            .into_iter()
+            .flatten()
+            .zip([capacity / 2, capacity / 16]);
         let exceeded_limits = owner_limits
             .filter(|(bucket, limit)| used_by_owner[*bucket].load(Relaxed) > *limit)
             .count();
@@ -361,7 +396,8 @@ mod tests {
 
     fn read(room: &mut DeliveryReservation, bytes: usize) -> Option<Bytes> {
         let mut read = [Bytes::from(vec![0; bytes])];
-        room.try_attach_to(&mut read, |bytes| bytes).then(|| read[0].slice(..1))
+        room.try_attach_to(&mut read, |bytes| bytes)
+            .then(|| read[0].slice(..1))
     }
 
     #[test]
@@ -387,7 +423,11 @@ mod tests {
         let mut held = Vec::from_iter(std::iter::from_fn(|| all.try_copy_reply(&reply, false)));
         assert!(read(&mut all.new_reservation(), 900_000).is_some());
         held.extend(std::iter::from_fn(|| all.try_copy_reply(&reply, true)));
-        assert!((64 << 20..65 << 20).contains(&all.used_bytes()), "{}", all.used_bytes());
+        assert!(
+            (64 << 20..65 << 20).contains(&all.used_bytes()),
+            "{}",
+            all.used_bytes()
+        );
         assert!(all.try_copy_reply(b"small", false).is_none());
     }
 
@@ -415,14 +455,25 @@ mod tests {
         while healthy.poll_memory(&context).is_pending() {
             copies.pop();
             let served = waiting
-                .extract_if(.., |reservation| reservation.poll_memory(&context).is_ready())
+                .extract_if(.., |reservation| {
+                    reservation.poll_memory(&context).is_ready()
+                })
                 .count();
             copies.extend((0..served).map(|_| copy()));
         }
 
-        assert!(waiting.len() > 140, "only {} were left in line", waiting.len());
+        assert!(
+            waiting.len() > 140,
+            "only {} were left in line",
+            waiting.len()
+        );
         drop((copies, waiting, healthy));
-        assert!(all.0.used_by_owner.iter().all(|counter| counter.load(Relaxed) == 0));
+        assert!(
+            all.0
+                .used_by_owner
+                .iter()
+                .all(|counter| counter.load(Relaxed) == 0)
+        );
     }
 
     #[test]
@@ -438,7 +489,10 @@ mod tests {
         assert!(all.is_under_pressure() && read(&mut all.new_reservation(), 100_000).is_some());
 
         drop(held);
-        assert!(read(&mut all.new_reservation(), 900_000).is_none(), "a newcomer passes the line");
+        assert!(
+            read(&mut all.new_reservation(), 900_000).is_none(),
+            "a newcomer passes the line"
+        );
         assert!(
             second.poll_memory(&context).is_pending() && first.poll_memory(&context).is_ready()
         );

@@ -66,7 +66,10 @@ impl InputAccount {
     /// An empty account that counts against the per-user limit of `quota_owner`.
     #[must_use]
     pub fn new(quota_owner: QuotaOwner) -> InputAccount {
-        InputAccount { active: None, quota_owner }
+        InputAccount {
+            active: None,
+            quota_owner,
+        }
     }
 
     /// Records bytes that the connection has read, to measure the speed of its peer.
@@ -105,12 +108,16 @@ impl InputAccount {
             })
         });
         account.update_loan(usage);
-        account.reservation.poll_reserve(context, input_bytes, input_bytes + usage.missing_bytes)
+        account
+            .reservation
+            .poll_reserve(context, input_bytes, input_bytes + usage.missing_bytes)
     }
 
     /// Returns the reserved memory that the connection's input no longer needs to the budget.
     pub fn release_unused(&mut self, usage: InputUsage) {
-        let Some(account) = &mut self.active else { return };
+        let Some(account) = &mut self.active else {
+            return;
+        };
         if usage.total_bytes() <= UNCOUNTED_INPUT_BYTES {
             self.active = None;
             return;
@@ -138,20 +145,28 @@ impl InputAccount {
         awaited: AwaitedFromPeer,
         socket: impl Fn() -> Option<Arc<Socket>>,
     ) -> Result<(), PeerStalled> {
-        let Some(account) = &mut self.active else { return Ok(()) };
-        account.reservation.poll_peer_progress(context, protocol, awaited, socket)
+        let Some(account) = &mut self.active else {
+            return Ok(());
+        };
+        account
+            .reservation
+            .poll_peer_progress(context, protocol, awaited, socket)
     }
 
     /// Whether the connection is queued for memory.
     #[must_use]
     pub fn is_waiting(&self) -> bool {
-        self.active.as_ref().is_some_and(|account| account.reservation.is_waiting())
+        self.active
+            .as_ref()
+            .is_some_and(|account| account.reservation.is_waiting())
     }
 
     /// Whether the connection holds bytes of the reserve.
     #[must_use]
     pub fn has_loan(&self) -> bool {
-        self.active.as_ref().is_some_and(|account| account.reservation.has_loan())
+        self.active
+            .as_ref()
+            .is_some_and(|account| account.reservation.has_loan())
     }
 }
 

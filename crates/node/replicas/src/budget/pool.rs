@@ -161,7 +161,12 @@ impl Budget {
     /// Creates an empty account for a connection's responses, which counts against the per-user limit of `quota_owner`.
     #[must_use]
     pub fn response_account_for(&self, quota_owner: QuotaOwner) -> ResponseAccount {
-        ResponseAccount { budget: self.clone(), quota_owner, bytes: 0, ticket: None }
+        ResponseAccount {
+            budget: self.clone(),
+            quota_owner,
+            bytes: 0,
+            ticket: None,
+        }
     }
 
     /// The memory pool for messages that wait for the sockets of this node.
@@ -261,13 +266,19 @@ impl Budget {
 impl MemoryPool {
     /// The wakers of the waiters that can proceed: the first queued request for which there is memory, and the first blocked connection with and without unsent responses, if it may start a request.
     fn ready_wakers(&self, budget: &Budget) -> ReadyWakers {
-        let request_waker =
-            if self.request_queues.is_empty() { None } else { self.first_ready_request() };
+        let request_waker = if self.request_queues.is_empty() {
+            None
+        } else {
+            self.first_ready_request()
+        };
         let first_if_unblocked = |queue: &BTreeMap<u64, Waker>, backlog: ResponseBacklog| {
             let first = queue.values().next()?;
             budget.may_start_request(backlog).then(|| first.clone())
         };
-        let BlockedConnections { without_responses, with_responses } = &self.blocked;
+        let BlockedConnections {
+            without_responses,
+            with_responses,
+        } = &self.blocked;
         [
             request_waker,
             first_if_unblocked(without_responses, ResponseBacklog::Empty),
@@ -278,17 +289,20 @@ impl MemoryPool {
     /// The waker of the first request at the head of a user's queue for which there is memory.
     #[cold]
     fn first_ready_request(&self) -> Option<Waker> {
-        self.request_queues.heads().take(EXAMINED_QUEUES_MAX).find_map(|(rank, request)| {
-            let source = self.choose_source(
-                &request.quota_owner,
-                request.remaining_bytes,
-                request.remaining_bytes,
-                rank,
-            );
-            let fits_small_reserve = request.size == SizeClass::Small
-                && self.small_reserve_free >= request.remaining_bytes;
-            (source.is_some() || fits_small_reserve).then(|| request.waker.clone())
-        })
+        self.request_queues
+            .heads()
+            .take(EXAMINED_QUEUES_MAX)
+            .find_map(|(rank, request)| {
+                let source = self.choose_source(
+                    &request.quota_owner,
+                    request.remaining_bytes,
+                    request.remaining_bytes,
+                    rank,
+                );
+                let fits_small_reserve = request.size == SizeClass::Small
+                    && self.small_reserve_free >= request.remaining_bytes;
+                (source.is_some() || fits_small_reserve).then(|| request.waker.clone())
+            })
     }
 
     /// The bytes of the general pool that requests may take, which is what messages for consumers leave of it.
@@ -350,7 +364,12 @@ impl ResponseAccount {
         }
 
         self.set_bytes(bytes);
-        let ResponseAccount { budget, quota_owner, bytes, ticket } = self;
+        let ResponseAccount {
+            budget,
+            quota_owner,
+            bytes,
+            ticket,
+        } = self;
         let free_bytes = budget.total() - budget.0.response_bytes.load(Ordering::Relaxed);
         let is_at_user_limit = budget.has_response_pressure()
             && free_bytes >= 0
@@ -402,7 +421,8 @@ impl Drop for ResponseAccount {
     fn drop(&mut self) {
         self.set_bytes(0);
         if let Some(ticket) = self.ticket {
-            self.budget.update_pool(|pool, _| pool.blocked.remove(ticket));
+            self.budget
+                .update_pool(|pool, _| pool.blocked.remove(ticket));
         }
     }
 }

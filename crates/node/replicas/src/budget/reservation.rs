@@ -92,14 +92,19 @@ impl RequestReservation {
             return Poll::Ready(());
         }
 
-        let size = self.budget.size_class(saturating_i64(request_bytes.max(bytes)));
+        let size = self
+            .budget
+            .size_class(saturating_i64(request_bytes.max(bytes)));
         // A borrower frees the reserve only by reading on, so it goes before all others.
         let queue_id = if self.is_finishing_message {
             QueueId::PRIORITY
         } else {
             self.quota_owner.queue_id(size)
         };
-        if self.ticket.is_some_and(|ticket| ticket.queue_id != queue_id) {
+        if self
+            .ticket
+            .is_some_and(|ticket| ticket.queue_id != queue_id)
+        {
             self.leave_queue();
         }
 
@@ -109,7 +114,11 @@ impl RequestReservation {
         } else {
             saturating_i64(request_bytes.max(bytes)) - self.reserved_bytes()
         };
-        let extra_bytes = if self.ticket.is_some() { remaining_bytes } else { extra_bytes };
+        let extra_bytes = if self.ticket.is_some() {
+            remaining_bytes
+        } else {
+            extra_bytes
+        };
         let mut is_at_user_limit = false;
         let poll = self.budget.update_pool(|pool, _| {
             let rank = pool.request_queues.rank_of(queue_id, self.ticket);
@@ -156,8 +165,13 @@ impl RequestReservation {
                     let free_bytes = pool.available_bytes();
                     is_at_user_limit = self.ticket.is_none()
                         && free_bytes >= extra_bytes
-                        && !self.quota_owner.allows_request_bytes(extra_bytes, free_bytes);
-                    let new_ticket = || QueueTicket { queue_id, sequence: pool.next_sequence() };
+                        && !self
+                            .quota_owner
+                            .allows_request_bytes(extra_bytes, free_bytes);
+                    let new_ticket = || QueueTicket {
+                        queue_id,
+                        sequence: pool.next_sequence(),
+                    };
                     let ticket = *self.ticket.get_or_insert_with(new_ticket);
                     let request = WaitingRequest::new(
                         &self.quota_owner,
@@ -172,7 +186,9 @@ impl RequestReservation {
 
             if let Some(ticket) = self.ticket.take() {
                 // A connection that skipped the queue because its peer has closed is no progress for the others.
-                let rank = rank.filter(|_| !self.is_draining).unwrap_or(QueueRank::Behind);
+                let rank = rank
+                    .filter(|_| !self.is_draining)
+                    .unwrap_or(QueueRank::Behind);
                 pool.request_queues.remove_served(ticket, rank);
             }
             Poll::Ready(())
@@ -237,8 +253,12 @@ impl RequestReservation {
 
     /// Leaves the wait queue, and wakes the task that waited there, so that it can try again. A connection that stops reading must not hold up those behind it.
     pub fn leave_queue(&mut self) {
-        let Some(ticket) = self.ticket.take() else { return };
-        if let Some(request) = self.budget.update_pool(|pool, _| pool.request_queues.remove(ticket))
+        let Some(ticket) = self.ticket.take() else {
+            return;
+        };
+        if let Some(request) = self
+            .budget
+            .update_pool(|pool, _| pool.request_queues.remove(ticket))
         {
             request.waker.wake();
         }

@@ -55,7 +55,9 @@ fn a_grant_takes_what_there_is_and_gives_it_back() {
 fn frames_that_hold_everything_between_them_finish_one_after_the_other() {
     // 60 open, a reserve of 40. Four frames of 40 hold 15 each and all want on.
     let budget = Budget::new(100, 40);
-    let mut frames: Vec<_> = (0..4).map(|_| (budget.request_reservation(), bell())).collect();
+    let mut frames: Vec<_> = (0..4)
+        .map(|_| (budget.request_reservation(), bell()))
+        .collect();
     for (frame, (_, waker)) in &mut frames {
         assert!(hold(frame, waker, 15, 40));
     }
@@ -70,7 +72,10 @@ fn frames_that_hold_everything_between_them_finish_one_after_the_other() {
     for at in 0..4 {
         let (frame, (_, waker)) = &mut frames[at];
         // What was lent is the whole: it does not ask again.
-        assert!(hold(frame, waker, 40, 40), "frame {at} waits for its own room");
+        assert!(
+            hold(frame, waker, 40, 40),
+            "frame {at} waits for its own room"
+        );
         frame.shrink(0);
         if let Some((next, (bell, waker))) = frames.get_mut(at + 1) {
             assert_ne!(bell.rung(), 0, "frame {} was not told of room", at + 1);
@@ -100,8 +105,15 @@ fn the_line_keeps_its_order() {
     assert!(!hold(&mut small, &small_waker, 1, 1));
 
     all.shrink(60);
-    assert_eq!((large_bell.rung(), small_bell.rung()), (0, 0), "30 are no room for the first");
-    assert!(!hold(&mut small, &small_waker, 1, 1), "the second overtook the first");
+    assert_eq!(
+        (large_bell.rung(), small_bell.rung()),
+        (0, 0),
+        "30 are no room for the first"
+    );
+    assert!(
+        !hold(&mut small, &small_waker, 1, 1),
+        "the second overtook the first"
+    );
 
     all.shrink(40);
     assert_eq!((large_bell.rung(), small_bell.rung()), (1, 0));
@@ -158,9 +170,15 @@ fn replies_count_even_beyond_the_budget() {
     assert_eq!(budget.free_bytes(), -150);
 
     let mut lent = budget.request_reservation();
-    assert!(hold(&mut lent, Waker::noop(), 20, 20), "the reserve is not for replies");
+    assert!(
+        hold(&mut lent, Waker::noop(), 20, 20),
+        "the reserve is not for replies"
+    );
     let mut request = budget.request_reservation();
-    assert!(!hold(&mut request, Waker::noop(), 1, 1), "room was given that is not there");
+    assert!(
+        !hold(&mut request, Waker::noop(), 1, 1),
+        "room was given that is not there"
+    );
 
     drop(reply);
     drop((lent, request));
@@ -188,7 +206,10 @@ fn who_has_replies_waits_while_it_is_crowded() {
 
     large.set_bytes(40);
     assert_eq!(bell.rung(), 1);
-    assert!(other.poll_start_request(noop, 5).is_pending(), "the second overtook the first");
+    assert!(
+        other.poll_start_request(noop, 5).is_pending(),
+        "the second overtook the first"
+    );
     assert!(small.poll_start_request(waiting, 5).is_ready());
     assert!(other.poll_start_request(noop, 5).is_ready());
 
@@ -210,7 +231,10 @@ fn who_has_none_goes_on_until_all_of_it_is_taken() {
         assert!(good.poll_start_request(noop, 0).is_ready());
         good.set_bytes(30);
         let (bell, waker) = bell();
-        assert!(late.poll_start_request(&mut Context::from_waker(&waker), 0).is_pending());
+        assert!(
+            late.poll_start_request(&mut Context::from_waker(&waker), 0)
+                .is_pending()
+        );
         assert!(
             good.poll_start_request(noop, 30).is_pending(),
             "a second reply before the first left"
@@ -232,10 +256,18 @@ fn who_leaves_a_gate_lets_the_next_one_try() {
     let mut first = budget.response_account();
     let mut second = budget.response_account();
     assert!(first.poll_start_request(noop, 0).is_pending());
-    assert!(second.poll_start_request(&mut Context::from_waker(&waker), 0).is_pending());
+    assert!(
+        second
+            .poll_start_request(&mut Context::from_waker(&waker), 0)
+            .is_pending()
+    );
 
     holder.set_bytes(90);
-    assert!(second.poll_start_request(&mut Context::from_waker(&waker), 0).is_pending());
+    assert!(
+        second
+            .poll_start_request(&mut Context::from_waker(&waker), 0)
+            .is_pending()
+    );
     drop(first);
     assert_ne!(bell.rung(), 0);
     assert!(second.poll_start_request(noop, 0).is_ready());
@@ -272,14 +304,22 @@ fn everything_comes_back_under_contention() {
 }
 
 fn user(budget: &Budget, name: &str) -> QuotaOwner {
-    budget.0.users.lock().quota_owner(&name.into(), "budget-test")
+    budget
+        .0
+        .users
+        .lock()
+        .quota_owner(&name.into(), "budget-test")
 }
 
 /// Half requests of one user: 90 of 1,000 hold its share of the open part, one the reserve, and the others wait.
 fn crowd(budget: &Budget) -> Vec<RequestReservation> {
     let mut all =
         Vec::from_iter((0..200).map(|_| budget.request_reservation_for(user(budget, "greedy"))));
-    let served = all.iter_mut().map(|it| hold(it, Waker::noop(), 10, 100)).filter(|it| *it).count();
+    let served = all
+        .iter_mut()
+        .map(|it| hold(it, Waker::noop(), 10, 100))
+        .filter(|it| *it)
+        .count();
     assert_eq!((served, budget.free_bytes()), (91, 100));
     all
 }
@@ -288,14 +328,25 @@ fn crowd(budget: &Budget) -> Vec<RequestReservation> {
 fn half_requests_of_one_user_hold_up_no_other() {
     let budget = Budget::new(1_100, 100);
     let greedy = crowd(&budget);
-    assert!(crate::refusals::limit_hit_counts().iter().any(|it| it.0 == "budget-test"));
+    assert!(
+        crate::refusals::limit_hit_counts()
+            .iter()
+            .any(|it| it.0 == "budget-test")
+    );
     let other = || budget.request_reservation_for(user(&budget, "other"));
     assert!(hold(&mut other(), Waker::noop(), 90, 90));
     assert!(other().try_reserve_request(80) && other().try_reserve_long_lived(50));
     assert!(!other().try_reserve_long_lived(51) && !other().try_reserve_optional(1));
-    assert!(!budget.request_reservation_for(user(&budget, "greedy")).try_reserve_request(1));
+    assert!(
+        !budget
+            .request_reservation_for(user(&budget, "greedy"))
+            .try_reserve_request(1)
+    );
     drop(greedy);
-    assert_eq!((budget.free_bytes(), budget.has_waiting_requests()), (1_100, false));
+    assert_eq!(
+        (budget.free_bytes(), budget.has_waiting_requests()),
+        (1_100, false)
+    );
 }
 
 #[test]

@@ -116,7 +116,10 @@ const PRIORITY_POSITION: u64 = 0;
 
 impl QueueId {
     /// For borrowers that need more, because they free the reserve only by reading on.
-    pub const PRIORITY: QueueId = QueueId { user_id: u64::MAX, size: SizeClass::Large };
+    pub const PRIORITY: QueueId = QueueId {
+        user_id: u64::MAX,
+        size: SizeClass::Large,
+    };
 }
 
 impl WaitingRequest {
@@ -144,36 +147,47 @@ fn now() -> Deadline {
 impl UserTable {
     /// Returns a handle that charges memory to `principal`. All connections of one user share its counters. `protocol` is for the log and the metrics.
     pub fn quota_owner(&mut self, principal: &Arc<str>, protocol: &'static str) -> QuotaOwner {
-        let user = self.by_principal.get(principal).and_then(Weak::upgrade).unwrap_or_else(|| {
-            // Forget the users without connections whenever the map has doubled, which keeps the cost per insert constant.
-            if self.by_principal.len() >= self.prune_at_len {
-                self.by_principal.retain(|_, usage| usage.strong_count() > 0);
-                self.prune_at_len = 2 * self.by_principal.len() + 64;
-            }
+        let user = self
+            .by_principal
+            .get(principal)
+            .and_then(Weak::upgrade)
+            .unwrap_or_else(|| {
+                // Forget the users without connections whenever the map has doubled, which keeps the cost per insert constant.
+                if self.by_principal.len() >= self.prune_at_len {
+                    self.by_principal
+                        .retain(|_, usage| usage.strong_count() > 0);
+                    self.prune_at_len = 2 * self.by_principal.len() + 64;
+                }
 
-            self.last_id += 1;
-            let id = self.last_id;
-            let user = Arc::new(UserUsage {
-                principal: principal.clone(),
-                id,
-                request_bytes: AtomicI64::new(0),
-                response_bytes: AtomicI64::new(0),
+                self.last_id += 1;
+                let id = self.last_id;
+                let user = Arc::new(UserUsage {
+                    principal: principal.clone(),
+                    id,
+                    request_bytes: AtomicI64::new(0),
+                    response_bytes: AtomicI64::new(0),
+                });
+                self.by_principal
+                    .insert(principal.clone(), Arc::downgrade(&user));
+                user
             });
-            self.by_principal.insert(principal.clone(), Arc::downgrade(&user));
-            user
-        });
         QuotaOwner(Some(AuthenticatedOwner { user, protocol }))
     }
 }
 
 impl QuotaOwner {
     pub(super) fn queue_id(&self, size: SizeClass) -> QueueId {
-        QueueId { user_id: self.0.as_ref().map_or(0, |owner| owner.user.id), size }
+        QueueId {
+            user_id: self.0.as_ref().map_or(0, |owner| owner.user.id),
+            size,
+        }
     }
 
     /// The bytes that the user's requests hold. `None` for an unauthenticated client.
     pub(super) fn request_bytes(&self) -> Option<i64> {
-        self.0.as_ref().map(|owner| owner.user.request_bytes.load(Relaxed))
+        self.0
+            .as_ref()
+            .map(|owner| owner.user.request_bytes.load(Relaxed))
     }
 
     pub(super) fn add_request_bytes(&self, bytes: i64) {
@@ -205,8 +219,10 @@ impl QuotaOwner {
     #[cold]
     pub(super) fn record_user_limit_hit(&self) {
         if let Some(AuthenticatedOwner { user, protocol }) = &self.0 {
-            let limit =
-                format_args!("{} has its share of queued.max.request.bytes", user.principal);
+            let limit = format_args!(
+                "{} has its share of queued.max.request.bytes",
+                user.principal
+            );
             crate::refusals::record_limit_hit(protocol, &limit);
         }
     }
@@ -216,9 +232,11 @@ impl QuotaOwner {
 fn is_within_user_limit(user_bytes: i64, extra_bytes: i64, free_bytes: i64) -> bool {
     let [user_bytes, extra_bytes, free_bytes] =
         [user_bytes, extra_bytes, free_bytes].map(|bytes| usize::try_from(bytes).unwrap_or(0));
-    share::fits_user_limit((user_bytes, user_bytes.saturating_add(free_bytes)), extra_bytes, || {
-        user_bytes
-    })
+    share::fits_user_limit(
+        (user_bytes, user_bytes.saturating_add(free_bytes)),
+        extra_bytes,
+        || user_bytes,
+    )
 }
 
 impl RequestQueues {
@@ -229,7 +247,9 @@ impl RequestQueues {
     /// Whether a request of this user waits.
     pub fn has_request_of(&self, quota_owner: &QuotaOwner) -> bool {
         let sizes = [SizeClass::Small, SizeClass::Large];
-        sizes.into_iter().any(|size| self.positions.contains_key(&quota_owner.queue_id(size)))
+        sizes
+            .into_iter()
+            .any(|size| self.positions.contains_key(&quota_owner.queue_id(size)))
     }
 
     /// The rank of a request among those that wait for memory: in the priority queue, at the front of the round-robin order, or behind another queue. `None` if an earlier request waits in its own queue. A new request has no `ticket`.
@@ -284,8 +304,10 @@ impl RequestQueues {
     /// Removes a request that has got its memory. The rest of its queue goes to the end of the round-robin order.
     pub fn remove_served(&mut self, ticket: QueueTicket, rank: QueueRank) {
         // Only serving the request at the front counts as progress. Those that pass it must not hide that it is stuck.
-        let has_ordinary_queue =
-            self.by_position.keys().any(|position| *position != PRIORITY_POSITION);
+        let has_ordinary_queue = self
+            .by_position
+            .keys()
+            .any(|position| *position != PRIORITY_POSITION);
         if rank == QueueRank::Front || !has_ordinary_queue {
             self.last_progress = Some(now());
         }

@@ -26,7 +26,8 @@ impl Tiers {
         partition_prefix: PartitionPrefix<'_>,
     ) -> Result<(), TieringError> {
         if !job.state.has_checked_unknown_uploads && self.checks_for_unknown_uploads() {
-            self.pause_on_unknown_uploads(partition_prefix, Some(&*job)).await?;
+            self.pause_on_unknown_uploads(partition_prefix, Some(&*job))
+                .await?;
             job.state.has_checked_unknown_uploads = true;
         }
         Ok(())
@@ -42,8 +43,9 @@ impl Tiers {
         job: Option<&TieringJob>,
     ) -> Result<(), TieringError> {
         let node = self.node();
-        let Some(partition_image) =
-            self.partition_image(partition_prefix).filter(|_| self.checks_for_unknown_uploads())
+        let Some(partition_image) = self
+            .partition_image(partition_prefix)
+            .filter(|_| self.checks_for_unknown_uploads())
         else {
             return Ok(());
         };
@@ -72,7 +74,11 @@ impl Tiers {
             }
             result => result?,
         };
-        let uploaded_ms = manifest.entries().map(|entry| entry.uploaded_ms).max().unwrap_or(0);
+        let uploaded_ms = manifest
+            .entries()
+            .map(|entry| entry.uploaded_ms)
+            .max()
+            .unwrap_or(0);
         if uploaded_ms <= node.config().remote.unknown_uploads_found_ms {
             return Ok(());
         }
@@ -95,10 +101,16 @@ impl Tiers {
         }
 
         // This node's metadata may be behind its own cluster. Registering the prefix again changes nothing, but returns once the metadata is current.
-        submit_tier_change(node, TierOperation::ClaimPrefix(partition_prefix.cluster_prefix))
-            .await
-            .map_err(TieringError::Transient)?;
-        if self.partition_image(partition_prefix).is_some_and(|current| is_ahead(&current)) {
+        submit_tier_change(
+            node,
+            TierOperation::ClaimPrefix(partition_prefix.cluster_prefix),
+        )
+        .await
+        .map_err(TieringError::Transient)?;
+        if self
+            .partition_image(partition_prefix)
+            .is_some_and(|current| is_ahead(&current))
+        {
             self.pause_deletions(uploaded_ms).await?;
             tracing::warn!(manifest = %manifest_name, "the bucket has uploads that this cluster does not know, so it deletes no objects. If no other cluster needs them, run 'walser cluster adopt'");
         }
@@ -121,9 +133,9 @@ impl Tiers {
         let found_ms = node.env.clock.wall_ms().max(uploaded_ms);
         match node.submit(Operation::pause_deletions(found_ms)).await {
             Ok(Outcome::ConfigsAltered(results)) if results.iter().all(Result::is_ok) => Ok(()),
-            Ok(other) => {
-                Err(TieringError::Transient(format!("the metadata quorum has answered {other:?}")))
-            }
+            Ok(other) => Err(TieringError::Transient(format!(
+                "the metadata quorum has answered {other:?}"
+            ))),
             Err(error) => Err(TieringError::Transient(error.to_string())),
         }
     }
@@ -131,5 +143,8 @@ impl Tiers {
 
 /// The revision of a partition's committed manifest, or 0 before its first upload.
 fn committed_revision(partition: &PartitionImage) -> u64 {
-    partition.remote.as_ref().map_or(0, |remote_log| remote_log.revision)
+    partition
+        .remote
+        .as_ref()
+        .map_or(0, |remote_log| remote_log.revision)
 }

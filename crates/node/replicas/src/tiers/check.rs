@@ -18,8 +18,12 @@ impl Tiers {
         job: &mut TieringJob,
         prefix: &RemotePartition,
     ) -> Result<(), TieringError> {
-        let Some(remote_log) = job.partition.remote_log() else { return Ok(()) };
-        let Some(manifest_name) = &remote_log.manifest else { return Ok(()) };
+        let Some(remote_log) = job.partition.remote_log() else {
+            return Ok(());
+        };
+        let Some(manifest_name) = &remote_log.manifest else {
+            return Ok(());
+        };
         let downloads = &self.replicas.downloads;
         let start_download = |offset: i64| {
             drop(downloads.get_or_download(manifest_name, Offset(offset)..Offset(offset)));

@@ -42,15 +42,26 @@ pub(super) struct Garbage {
 impl Garbage {
     /// Collects what the cluster with this metadata no longer needs in the bucket: the objects and manifests below each tiered partition's start, and those of deleted topics.
     pub(super) fn from_image(image: &Image) -> Garbage {
-        let mut garbage =
-            Garbage { generations: image.discarded_generations().clone(), ..Garbage::default() };
+        let mut garbage = Garbage {
+            generations: image.discarded_generations().clone(),
+            ..Garbage::default()
+        };
         for topic in image.topics() {
-            let generation = TierGeneration { topic: topic.id, number: topic.tier_generation };
-            let tiered_partitions =
-                (0..).zip(&topic.partitions).filter(|(_, partition)| partition.remote.is_some());
-            garbage.partitions.extend(tiered_partitions.map(|(partition_index, partition)| {
-                ((generation, partition_index), DeletionBounds::from_partition(partition))
-            }));
+            let generation = TierGeneration {
+                topic: topic.id,
+                number: topic.tier_generation,
+            };
+            let tiered_partitions = (0..)
+                .zip(&topic.partitions)
+                .filter(|(_, partition)| partition.remote.is_some());
+            garbage
+                .partitions
+                .extend(tiered_partitions.map(|(partition_index, partition)| {
+                    (
+                        (generation, partition_index),
+                        DeletionBounds::from_partition(partition),
+                    )
+                }));
         }
         garbage
     }
@@ -64,7 +75,8 @@ impl Garbage {
         self.partitions.retain(|key, bounds| {
             bounds.exceed(other.partitions.get(key).copied().unwrap_or_default())
         });
-        self.generations.retain(|generation| !other.generations.contains(generation));
+        self.generations
+            .retain(|generation| !other.generations.contains(generation));
     }
 
     /// Whether the cluster with this metadata still needs any of these objects in the bucket. That happens if a clone of the cluster has announced their deletion.
@@ -75,24 +87,34 @@ impl Garbage {
                 .filter(|topic| topic.tier_generation == generation.number)
         };
         let exceeds_a_partition =
-            self.partitions.iter().any(|((generation, partition_index), bounds)| {
-                live_topic(generation)
-                    .and_then(|topic| topic.partition(*partition_index))
-                    .is_some_and(|partition| {
-                        bounds.exceed(DeletionBounds::from_partition(partition))
-                    })
-            });
+            self.partitions
+                .iter()
+                .any(|((generation, partition_index), bounds)| {
+                    live_topic(generation)
+                        .and_then(|topic| topic.partition(*partition_index))
+                        .is_some_and(|partition| {
+                            bounds.exceed(DeletionBounds::from_partition(partition))
+                        })
+                });
         exceeds_a_partition
-            || self.generations.iter().any(|generation| live_topic(generation).is_some())
+            || self
+                .generations
+                .iter()
+                .any(|generation| live_topic(generation).is_some())
     }
 
     /// Whether deleting these objects would remove records that the cluster with this metadata has in tiered storage. Manifests do not count, because a listing rebuilds them.
     pub(super) fn covers_records_of(&self, image: &Image) -> bool {
         for topic in image.topics() {
-            let generation = TierGeneration { topic: topic.id, number: topic.tier_generation };
+            let generation = TierGeneration {
+                topic: topic.id,
+                number: topic.tier_generation,
+            };
             let is_discarded = self.generations.contains(&generation);
             for (partition_index, partition) in (0_i32..).zip(&topic.partitions) {
-                let Some(remote) = &partition.remote else { continue };
+                let Some(remote) = &partition.remote else {
+                    continue;
+                };
                 let bounds = self.partitions.get(&(generation, partition_index));
                 let is_trimmed = bounds.is_some_and(|bounds| bounds.start > remote.start);
                 if remote.start < remote.end && (is_discarded || is_trimmed) {

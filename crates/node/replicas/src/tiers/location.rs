@@ -18,8 +18,9 @@ impl Tiers {
     pub(super) async fn record_location(&self) {
         let node = self.node();
         let image = node.image();
-        let Some(location) =
-            self.current_location(&image).filter(|_| !self.is_location_recorded(&image))
+        let Some(location) = self
+            .current_location(&image)
+            .filter(|_| !self.is_location_recorded(&image))
         else {
             return;
         };
@@ -29,7 +30,9 @@ impl Tiers {
             && self
                 .recorded_location(&image)
                 .is_some_and(|recorded| directory_id_of(recorded) == directory_id_of(&location));
-        let result = node.submit(Operation::record_location(node.id, location, has_moved)).await;
+        let result = node
+            .submit(Operation::record_location(node.id, location, has_moved))
+            .await;
         if has_moved && matches!(result, Ok(Outcome::ConfigsAltered(_))) {
             tracing::warn!(
                 "this data directory has run in another place, so the cluster deletes no objects. If it is no clone, run 'walser cluster adopt'"
@@ -43,10 +46,12 @@ impl Tiers {
         let config = node.config();
         let first_dir = image.directories(node.id).first()?;
         let endpoints = &image.broker(node.id)?.endpoints;
-        let inter_broker_endpoint =
-            endpoints.iter().find(|endpoint| endpoint.name == config.node_listener);
-        let host =
-            inter_broker_endpoint.or(endpoints.first()).map_or("", |endpoint| &endpoint.host);
+        let inter_broker_endpoint = endpoints
+            .iter()
+            .find(|endpoint| endpoint.name == config.node_listener);
+        let host = inter_broker_endpoint
+            .or(endpoints.first())
+            .map_or("", |endpoint| &endpoint.host);
 
         let path = std::path::absolute(&first_dir.path).ok()?;
         let description = format!("{host} {} {}", path.display(), config.remote.owner_id);
@@ -58,7 +63,9 @@ impl Tiers {
     }
 
     fn recorded_location<'a>(&self, image: &'a Image) -> Option<&'a String> {
-        image.config(&ConfigResource::Broker(self.node().id))?.get(LOCATION_SETTING)
+        image
+            .config(&ConfigResource::Broker(self.node().id))?
+            .get(LOCATION_SETTING)
     }
 }
 

@@ -26,15 +26,24 @@ impl Replicas {
         if node == self.node.id && self.downloads.bucket().is_none() {
             return MarkerState::Missing;
         }
-        self.bucket_markers.lock().get(&node).copied().unwrap_or(MarkerState::Unknown)
+        self.bucket_markers
+            .lock()
+            .get(&node)
+            .copied()
+            .unwrap_or(MarkerState::Unknown)
     }
 
     /// The followers of this node's tiered partitions whose last response was that they have another bucket, or none. They hold back local retention, also after they have stopped.
     #[must_use]
     pub fn followers_without_bucket(&self) -> BTreeSet<NodeId> {
         let markers = self.bucket_markers.lock();
-        let missing = markers.iter().filter(|(_, marker)| **marker == MarkerState::Missing);
-        missing.map(|(node, _)| *node).filter(|node| *node != self.node.id).collect()
+        let missing = markers
+            .iter()
+            .filter(|(_, marker)| **marker == MarkerState::Missing);
+        missing
+            .map(|(node, _)| *node)
+            .filter(|node| *node != self.node.id)
+            .collect()
     }
 
     /// The offset below which a tiered partition's local segments may be deleted. That is the end of the uploaded records if all replicas have the same bucket. `None` if the metadata has no range in the bucket for the partition. `local_start` is the start of its local log.
@@ -57,8 +66,10 @@ impl Replicas {
     fn is_bucket_shared(&self, partition: &Partition) -> bool {
         let image = self.node.image();
         let replicas = replicas_of(&image, partition);
-        let is_file_bucket =
-            self.downloads.bucket().is_some_and(|bucket| bucket.url().starts_with("file:"));
+        let is_file_bucket = self
+            .downloads
+            .bucket()
+            .is_some_and(|bucket| bucket.url().starts_with("file:"));
         let is_confirmed_by_peer = replicas
             .iter()
             .any(|node| *node != self.node.id && self.marker_state_of(*node) == MarkerState::Found);
@@ -79,7 +90,10 @@ impl Replicas {
 impl Tiers {
     /// Records whether this node has found the cluster's marker object in its bucket.
     pub(super) fn record_local_marker(&self, marker: MarkerState) {
-        self.replicas.bucket_markers.lock().insert(self.node().id, marker);
+        self.replicas
+            .bucket_markers
+            .lock()
+            .insert(self.node().id, marker);
     }
 
     /// Requests from the live followers of the jobs' partitions whether their bucket has the cluster's marker object, and records the responses. Forgets those of nodes that no longer have such a replica.
@@ -106,8 +120,11 @@ impl Tiers {
     }
 
     async fn refresh_marker_of(&self, node: NodeId) {
-        if let Ok(marker) =
-            self.node().link().call(node, &CheckBucketMarker, MARKER_CHECK_TIMEOUT).await
+        if let Ok(marker) = self
+            .node()
+            .link()
+            .call(node, &CheckBucketMarker, MARKER_CHECK_TIMEOUT)
+            .await
         {
             self.replicas.bucket_markers.lock().insert(node, marker);
         }
@@ -117,6 +134,10 @@ impl Tiers {
 /// The nodes that have a replica of a partition.
 fn replicas_of<'a>(image: &'a Image, partition: &Partition) -> &'a [NodeId] {
     let id = partition.id();
-    let assignment = image.topic_by_id(id.topic_id).and_then(|topic| topic.partition(id.index));
-    assignment.map(|partition_image| &*partition_image.replicas).unwrap_or_default()
+    let assignment = image
+        .topic_by_id(id.topic_id)
+        .and_then(|topic| topic.partition(id.index));
+    assignment
+        .map(|partition_image| &*partition_image.replicas)
+        .unwrap_or_default()
 }

@@ -74,8 +74,11 @@ pub async fn read_with_download<T: Send + 'static>(
             Err(PartitionReadError::Downloading(download))
                 if start_time.elapsed() < download_timeout =>
             {
-                timeout(download_timeout.saturating_sub(start_time.elapsed()), download.wait())
-                    .await;
+                timeout(
+                    download_timeout.saturating_sub(start_time.elapsed()),
+                    download.wait(),
+                )
+                .await;
             }
             result => return result,
         }

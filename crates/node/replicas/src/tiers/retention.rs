@@ -16,9 +16,14 @@ impl Tiers {
         job: &TieringJob,
         prefix: &RemotePartition,
     ) -> Result<(), TieringError> {
-        match job.partition.remote_log().filter(|remote_log| remote_log.manifest.is_some()) {
+        match job
+            .partition
+            .remote_log()
+            .filter(|remote_log| remote_log.manifest.is_some())
+        {
             Some(remote_log) if self.node().may_apply_retention(&job.partition) => {
-                self.expire_objects(job, prefix, &remote_log, &job.partition.config()).await
+                self.expire_objects(job, prefix, &remote_log, &job.partition.config())
+                    .await
             }
             _ => Ok(()),
         }
@@ -33,7 +38,8 @@ impl Tiers {
 
         let start = partition.log_start().min(partition.high_watermark());
         if partition.local_start() < start {
-            self.with_log(job, move |_, log| Ok(log.advance_log_start(start)?)).await?;
+            self.with_log(job, move |_, log| Ok(log.advance_log_start(start)?))
+                .await?;
             partition.announce_log_start();
         }
         Ok(())
@@ -59,7 +65,10 @@ impl Tiers {
                 && (exceeds_size || config.retention_ms.is_some_and(|max| age > max))
         };
         // The metadata has the age and size of the oldest object, so the manifest is read only if that may have expired.
-        if remote_log.oldest.is_some_and(|oldest| !has_expired(oldest, remote_log.bytes)) {
+        if remote_log
+            .oldest
+            .is_some_and(|oldest| !has_expired(oldest, remote_log.bytes))
+        {
             return Ok(());
         }
 
@@ -84,7 +93,12 @@ impl Tiers {
         };
 
         let new_remote_log = if start < remote_log.end {
-            RemoteLogRange { start, bytes, oldest, ..remote_log.clone() }
+            RemoteLogRange {
+                start,
+                bytes,
+                oldest,
+                ..remote_log.clone()
+            }
         } else {
             remote_log.trimmed(Offset(start))
         };
@@ -94,7 +108,8 @@ impl Tiers {
             && *job.partition.config() == *config
             && self.node().may_apply_retention(&job.partition)
         {
-            self.commit_remote_state(job, Some(remote_log), new_remote_log).await?;
+            self.commit_remote_state(job, Some(remote_log), new_remote_log)
+                .await?;
         }
         Ok(())
     }
@@ -116,12 +131,16 @@ impl Tiers {
             Ok(Some(end).filter(|end| *end > log.log_start() && end.0 > remote.end))
         });
 
-        match find_new_start.await?.filter(|end| *end > job.partition.log_start()) {
-            Some(end) => {
-                submit_tier_change(self.node(), TierOperation::Trim(job.leader_partition, end.0))
-                    .await
-                    .map_err(TieringError::Transient)
-            }
+        match find_new_start
+            .await?
+            .filter(|end| *end > job.partition.log_start())
+        {
+            Some(end) => submit_tier_change(
+                self.node(),
+                TierOperation::Trim(job.leader_partition, end.0),
+            )
+            .await
+            .map_err(TieringError::Transient),
             None => Ok(()),
         }
     }
@@ -129,7 +148,9 @@ impl Tiers {
     /// The offset from which queues and delayed records still need the log, so that retention must not delete it.
     async fn retention_limit(&self, job: &TieringJob) -> Result<Offset, TieringError> {
         let observer = self.observer.clone();
-        self.with_log(job, move |partition, log| Ok(observer.retention_limit(partition, log)?))
-            .await
+        self.with_log(job, move |partition, log| {
+            Ok(observer.retention_limit(partition, log)?)
+        })
+        .await
     }
 }

@@ -53,7 +53,11 @@ pub(super) struct UploadBacklog {
 impl UploadBacklog {
     /// The size of the local segments that are certainly not in tiered storage, whose state is `remote`. Zero if `remote` has grown since the measurement.
     pub(super) fn local_only_bytes(&self, remote: &RemoteLogRange) -> u64 {
-        if self.uploaded_end == Some(remote.end) { self.local_bytes } else { 0 }
+        if self.uploaded_end == Some(remote.end) {
+            self.local_bytes
+        } else {
+            0
+        }
     }
 }
 

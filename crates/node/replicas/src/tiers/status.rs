@@ -32,9 +32,10 @@ impl Tiers {
                 tracing::debug!(%reason, "a round of tiered storage has ended early");
                 previous.failure.clone()
             }
-            Some(error) => {
-                Some(self.describe_failure(error.to_string(), previous.failure.as_ref()).await)
-            }
+            Some(error) => Some(
+                self.describe_failure(error.to_string(), previous.failure.as_ref())
+                    .await,
+            ),
             None => None,
         };
 
@@ -92,26 +93,45 @@ impl Tiers {
         let replicas = self.replicas.clone();
         let measure_free_bytes = move || {
             Vec::from_iter(
-                replicas.log_dirs.dirs().map(|dir| dir.space().map_or(0, |space| space.available)),
+                replicas
+                    .log_dirs
+                    .dirs()
+                    .map(|dir| dir.space().map_or(0, |space| space.available)),
             )
         };
-        let free_bytes = self.replicas.cold_reads.run(measure_free_bytes).await.unwrap_or_default();
+        let free_bytes = self
+            .replicas
+            .cold_reads
+            .run(measure_free_bytes)
+            .await
+            .unwrap_or_default();
         let now = self.node().env.clock.monotonic();
         let began_at = previous.map_or(now, |failure| failure.began_at);
-        let initial_free_bytes =
-            previous.map_or(&free_bytes, |failure| &failure.initial_free_bytes).clone();
+        let initial_free_bytes = previous
+            .map_or(&free_bytes, |failure| &failure.initial_free_bytes)
+            .clone();
 
         let seconds = now.saturating_sub(began_at).as_secs_f64();
         let reserve = self.node().config().log_dir_reserve_bytes.unwrap_or(0);
         let time_until_full = |(initial_bytes, free_bytes): (&u64, &u64)| {
-            let used_bytes = initial_bytes.checked_sub(*free_bytes).filter(|bytes| *bytes > 0)?;
+            let used_bytes = initial_bytes
+                .checked_sub(*free_bytes)
+                .filter(|bytes| *bytes > 0)?;
             Duration::try_from_secs_f64(
                 seconds * free_bytes.saturating_sub(reserve) as f64 / used_bytes as f64,
             )
             .ok()
         };
-        let time_until_disk_full =
-            initial_free_bytes.iter().zip(&free_bytes).filter_map(time_until_full).min();
-        BucketFailure { reason, time_until_disk_full, began_at, initial_free_bytes }
+        let time_until_disk_full = initial_free_bytes
+            .iter()
+            .zip(&free_bytes)
+            .filter_map(time_until_full)
+            .min();
+        BucketFailure {
+            reason,
+            time_until_disk_full,
+            began_at,
+            initial_free_bytes,
+        }
     }
 }

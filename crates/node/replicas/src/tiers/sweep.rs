@@ -99,8 +99,9 @@ impl Tiers {
             if self.may_write_bucket() || !self.is_controller() {
                 watched_announcements.clear();
                 self.sweep_status.lock().deletion_announced_ms = None;
-            } else if let Err(TieringError::Bucket(error)) =
-                self.watch_announcements(bucket, &mut watched_announcements).await
+            } else if let Err(TieringError::Bucket(error)) = self
+                .watch_announcements(bucket, &mut watched_announcements)
+                .await
             {
                 failure = Some(error);
             }
@@ -136,13 +137,15 @@ impl Tiers {
         bucket: &Bucket,
         watched: &mut BTreeMap<String, DeletionAnnouncement>,
     ) -> Result<(), TieringError> {
-        let Some(cluster_prefix) =
-            self.verify_cluster_prefix(bucket, MissingPrefix::Ignore).await?
+        let Some(cluster_prefix) = self
+            .verify_cluster_prefix(bucket, MissingPrefix::Ignore)
+            .await?
         else {
             return Ok(());
         };
-        let mut names =
-            bucket.list(&format!("{cluster_prefix}/deletions"), ANNOUNCEMENTS_MAX).await?;
+        let mut names = bucket
+            .list(&format!("{cluster_prefix}/deletions"), ANNOUNCEMENTS_MAX)
+            .await?;
         watched.retain(|name, _| names.contains(name));
 
         // An announcement counts only from the call after it was read, when this node's metadata has caught up with its author's.
@@ -152,8 +155,10 @@ impl Tiers {
             .filter(|announcement| announcement.garbage.covers_records_of(&image))
             .map(|announcement| announcement.time_ms)
             .min();
-        let previous_ms =
-            std::mem::replace(&mut self.sweep_status.lock().deletion_announced_ms, announced_ms);
+        let previous_ms = std::mem::replace(
+            &mut self.sweep_status.lock().deletion_announced_ms,
+            announced_ms,
+        );
         if previous_ms.is_none() && announced_ms.is_some() {
             tracing::warn!(
                 "another cluster has announced the deletion of records that this read-only cluster has in the bucket. If this is the original, stop the clone"
@@ -163,7 +168,9 @@ impl Tiers {
         names.retain(|name| !watched.contains_key(name));
         for name in names {
             watched.extend(
-                read_announcement(bucket, &name).await?.map(|announcement| (name, announcement)),
+                read_announcement(bucket, &name)
+                    .await?
+                    .map(|announcement| (name, announcement)),
             );
         }
         Ok(())
@@ -171,13 +178,15 @@ impl Tiers {
 
     /// One iteration of deleting unneeded objects from the bucket. A deletion is first announced in the bucket, and carried out after a grace period, so that a clone of the cluster can object. This withdraws disputed announcements, carries out those that are due, and announces new deletions.
     async fn sweep(&self, bucket: &Bucket, state: &mut SweepState) -> Result<(), TieringError> {
-        let Some(cluster_prefix) =
-            self.verify_cluster_prefix(bucket, MissingPrefix::Ignore).await?
+        let Some(cluster_prefix) = self
+            .verify_cluster_prefix(bucket, MissingPrefix::Ignore)
+            .await?
         else {
             return Ok(());
         };
-        let mut names =
-            bucket.list(&format!("{cluster_prefix}/deletions"), ANNOUNCEMENTS_MAX).await?;
+        let mut names = bucket
+            .list(&format!("{cluster_prefix}/deletions"), ANNOUNCEMENTS_MAX)
+            .await?;
         if state.update_clock(&*self.node().env.clock) {
             // The clock was set forward, so all grace periods begin again.
             bucket.delete(&names).await?;
@@ -189,19 +198,27 @@ impl Tiers {
         let listed = BTreeSet::from_iter(names.clone());
         names.retain(|name| !state.announcements.contains_key(name));
         self.withdraw_disputed(bucket, state, &listed).await?;
-        let deletion_result = self.execute_due_deletions(bucket, cluster_prefix, state).await;
+        let deletion_result = self
+            .execute_due_deletions(bucket, cluster_prefix, state)
+            .await;
 
         for name in names {
             state.announcements.extend(
-                read_announcement(bucket, &name).await?.map(|announcement| (name, announcement)),
+                read_announcement(bucket, &name)
+                    .await?
+                    .map(|announcement| (name, announcement)),
             );
         }
-        self.announce_deletions(bucket, cluster_prefix, state).await.and(deletion_result)
+        self.announce_deletions(bucket, cluster_prefix, state)
+            .await
+            .and(deletion_result)
     }
 
     /// The wall time up to which announced deletions have had their grace period.
     fn grace_cutoff_ms(&self, state: &SweepState) -> i64 {
-        state.now_ms.saturating_sub(self.node().config().remote.delete_grace_ms)
+        state
+            .now_ms
+            .saturating_sub(self.node().config().remote.delete_grace_ms)
     }
 
     /// Cancels the announced deletions that this cluster and a clone with the same bucket disagree about. Removes from the bucket those that cover objects which this cluster needs, and forgets those that the other cluster has removed. Health then warns of the clone. `listed` has the names of the announcements in the bucket.
@@ -222,16 +239,22 @@ impl Tiers {
         let is_disputed = |name: &String, announcement: &mut DeletionAnnouncement| {
             !listed.contains(name) || announcement.garbage.is_needed_by(&image)
         };
-        let disputed_names =
-            Vec::from_iter(state.announcements.extract_if(.., is_disputed).map(|(name, _)| name));
+        let disputed_names = Vec::from_iter(
+            state
+                .announcements
+                .extract_if(.., is_disputed)
+                .map(|(name, _)| name),
+        );
         if disputed_names.is_empty() || !self.may_sweep() {
             return Ok(());
         }
 
         let now = node.env.clock.monotonic();
         let warn_until = now + node.config().remote.interval * CLONE_WARNING_ITERATIONS;
-        let warned_until =
-            std::mem::replace(&mut self.sweep_status.lock().clone_warning_until, warn_until);
+        let warned_until = std::mem::replace(
+            &mut self.sweep_status.lock().clone_warning_until,
+            warn_until,
+        );
         if warned_until <= now {
             tracing::warn!(
                 "another cluster disagrees about the objects to delete, so they stay. One of the two is a clone"
@@ -262,10 +285,15 @@ impl Tiers {
         }
 
         let mut garbage = Garbage::from_image(&node.image());
-        state.deleted.partitions.retain(|key, _| garbage.partitions.contains_key(key));
+        state
+            .deleted
+            .partitions
+            .retain(|key, _| garbage.partitions.contains_key(key));
         garbage.subtract(&state.deleted);
-        for earlier in
-            state.announcements.values().filter(|announcement| announcement.time_ms <= time_ms)
+        for earlier in state
+            .announcements
+            .values()
+            .filter(|announcement| announcement.time_ms <= time_ms)
         {
             garbage.subtract(&earlier.garbage);
         }
@@ -280,11 +308,16 @@ impl Tiers {
         let name = format!("{cluster_prefix}/deletions/{time_ms}-{crc}{ANNOUNCEMENT_SUFFIX}");
         match bucket.put_verified(&name, content).await {
             Ok(()) => {
-                drop(state.announcements.insert(name, DeletionAnnouncement { time_ms, garbage }));
+                drop(
+                    state
+                        .announcements
+                        .insert(name, DeletionAnnouncement { time_ms, garbage }),
+                );
             }
             // Without a grace period, delete even though the announcement failed. That lets an operator free space in a full bucket.
             Err(_) if grace_ms == 0 => {
-                self.delete_garbage(bucket, cluster_prefix, state, garbage).await?;
+                self.delete_garbage(bucket, cluster_prefix, state, garbage)
+                    .await?;
             }
             Err(error) => {
                 let advice = "if the bucket is full, remote.storage.delete.grace.ms=0 frees room";
@@ -316,7 +349,10 @@ impl Tiers {
 
         let mut result = Ok(());
         for (name, garbage) in due {
-            match self.delete_garbage(bucket, cluster_prefix, state, garbage).await {
+            match self
+                .delete_garbage(bucket, cluster_prefix, state, garbage)
+                .await
+            {
                 Ok(true) => {
                     state.announcements.remove(&name);
                     bucket.delete(&[name]).await?;
@@ -344,18 +380,25 @@ impl Tiers {
                 .topic_by_id(generation.topic)
                 .is_some_and(|topic| topic.tier_generation == generation.number)
         });
-        garbage.generations.retain(|generation| image.discarded_generations().contains(generation));
+        garbage
+            .generations
+            .retain(|generation| image.discarded_generations().contains(generation));
         let is_complete =
             garbage.partitions.len() <= PARTITIONS_PER_SWEEP_MAX && garbage.generations.is_empty();
 
         // After a failure, `verify_cluster_prefix` tells whether the whole bucket is unusable, which ends the call.
         let mut result = Ok(());
-        for ((generation, partition_index), bounds) in
-            garbage.partitions.into_iter().take(PARTITIONS_PER_SWEEP_MAX)
+        for ((generation, partition_index), bounds) in garbage
+            .partitions
+            .into_iter()
+            .take(PARTITIONS_PER_SWEEP_MAX)
         {
             let prefix = RemotePartition::new(
                 bucket,
-                &format!("{}/{partition_index}", topic_prefix(cluster_prefix, generation)),
+                &format!(
+                    "{}/{partition_index}",
+                    topic_prefix(cluster_prefix, generation)
+                ),
             );
             let partition_prefix = PartitionPrefix {
                 cluster_prefix,
@@ -371,25 +414,34 @@ impl Tiers {
             let deletion = async {
                 clone_check?;
                 prefix.delete_below(bounds.start).await?;
-                prefix.delete_before(bounds.revision).await.map_err(TieringError::Bucket)
+                prefix
+                    .delete_before(bounds.revision)
+                    .await
+                    .map_err(TieringError::Bucket)
             };
 
             match deletion.await {
                 Ok(()) => {
-                    state.deleted.partitions.insert((generation, partition_index), bounds);
+                    state
+                        .deleted
+                        .partitions
+                        .insert((generation, partition_index), bounds);
                 }
                 Err(error) => {
-                    self.verify_cluster_prefix(bucket, MissingPrefix::Ignore).await?;
+                    self.verify_cluster_prefix(bucket, MissingPrefix::Ignore)
+                        .await?;
                     result = Err(error);
                 }
             }
         }
 
         for generation in garbage.generations {
-            if let Err(error) =
-                self.delete_topic_objects(bucket, cluster_prefix, state, generation).await
+            if let Err(error) = self
+                .delete_topic_objects(bucket, cluster_prefix, state, generation)
+                .await
             {
-                self.verify_cluster_prefix(bucket, MissingPrefix::Ignore).await?;
+                self.verify_cluster_prefix(bucket, MissingPrefix::Ignore)
+                    .await?;
                 result = Err(error);
             }
         }
@@ -405,13 +457,19 @@ impl Tiers {
         generation: TierGeneration,
     ) -> Result<(), TieringError> {
         let now = self.node().env.clock.monotonic();
-        let empty_for = state.empty_since.get(&generation).map(|since| now.saturating_sub(*since));
+        let empty_for = state
+            .empty_since
+            .get(&generation)
+            .map(|since| now.saturating_sub(*since));
         if !self.may_delete() || empty_for.is_some_and(|duration| duration < LATE_UPLOAD_WINDOW) {
             return Ok(());
         }
 
         let names = bucket
-            .list(&topic_prefix(cluster_prefix, generation), TOPIC_OBJECTS_PER_SWEEP_MAX)
+            .list(
+                &topic_prefix(cluster_prefix, generation),
+                TOPIC_OBJECTS_PER_SWEEP_MAX,
+            )
             .await?;
         bucket.delete(&names).await?;
         state.empty_since.remove(&generation);
@@ -433,8 +491,10 @@ async fn read_announcement(
     bucket: &Bucket,
     name: &str,
 ) -> Result<Option<DeletionAnnouncement>, BucketError> {
-    let stem =
-        name.rsplit('/').next().and_then(|file_name| file_name.strip_suffix(ANNOUNCEMENT_SUFFIX));
+    let stem = name
+        .rsplit('/')
+        .next()
+        .and_then(|file_name| file_name.strip_suffix(ANNOUNCEMENT_SUFFIX));
     let Some(time_ms) = stem.and_then(|stem| stem.split('-').next()?.parse().ok()) else {
         return Ok(None);
     };

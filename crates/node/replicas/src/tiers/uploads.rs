@@ -60,7 +60,9 @@ impl Tiers {
             let last_stable = log.last_stable_offset(high_watermark);
 
             // The active segment counts too once the local retention has passed it.
-            let closed_end = log.active_base_offset().max(log.preview_retention(last_stable)?.0);
+            let closed_end = log
+                .active_base_offset()
+                .max(log.preview_retention(last_stable)?.0);
             // Delayed records that still wait are not uploaded. After a recovery they could be only in the bucket, where the scheduler of delays does not find them.
             let limit = last_stable.min(observer.upload_limit(partition, log)?);
             let empty_backlog = UploadBacklog {
@@ -70,7 +72,10 @@ impl Tiers {
             };
             Ok(
                 if from < closed_end
-                    && log.config().tiering.is_some_and(|tiering| tiering.is_uploading)
+                    && log
+                        .config()
+                        .tiering
+                        .is_some_and(|tiering| tiering.is_uploading)
                 {
                     UploadBacklog {
                         end: closed_end.min(limit),
@@ -78,7 +83,10 @@ impl Tiers {
                         ..empty_backlog
                     }
                 } else {
-                    UploadBacklog { empty_at: Some(high_watermark), ..empty_backlog }
+                    UploadBacklog {
+                        empty_at: Some(high_watermark),
+                        ..empty_backlog
+                    }
                 },
             )
         });
@@ -109,21 +117,24 @@ impl Tiers {
     ) -> Result<(), TieringError> {
         let local_start = job.partition.local_start().0;
         let remote = job.partition.remote_log();
-        let missing_part =
-            remote.as_deref().and_then(|remote_log| self.take_missing_part(remote_log));
+        let missing_part = remote
+            .as_deref()
+            .and_then(|remote_log| self.take_missing_part(remote_log));
         let now = self.node().env.clock.monotonic();
         match remote.as_deref() {
             Some(remote)
                 if missing_part == Some(MissingPart::Manifest) || remote.end < local_start =>
             {
-                self.rebuild_manifest(job, prefix, Some(remote), ANY_SIZE).await
+                self.rebuild_manifest(job, prefix, Some(remote), ANY_SIZE)
+                    .await
             }
             // The manifest has a hole. Rebuild it now and then, because somebody may have put the object back. The result counts only if it has more bytes.
             Some(remote)
                 if missing_part == Some(MissingPart::Entry) && now >= job.state.next_listing =>
             {
-                let result =
-                    self.rebuild_manifest(job, prefix, Some(remote), remote.bytes + 1).await;
+                let result = self
+                    .rebuild_manifest(job, prefix, Some(remote), remote.bytes + 1)
+                    .await;
                 let finished_at = self.node().env.clock.monotonic();
                 // Listing takes at most a twentieth of the time.
                 job.state.next_listing =
@@ -148,7 +159,8 @@ impl Tiers {
             prefix.cache_manifest(
                 manifest_name,
                 Arc::new(
-                    self.manifest_from_listing(prefix, Some(&remote_log), remote_log.end).await?,
+                    self.manifest_from_listing(prefix, Some(&remote_log), remote_log.end)
+                        .await?,
                 ),
             );
         }
@@ -159,15 +171,17 @@ impl Tiers {
     fn take_missing_part(&self, remote_log: &RemoteLogRange) -> Option<MissingPart> {
         let mut missing_part = None;
         // The closure returns whether to keep the loss on record.
-        self.replicas.downloads.retain_read_failures(|prefix, loss| {
-            if manifest_prefix(remote_log) != Some(prefix) {
-                return true;
-            }
-            // A slow consumer may have requested a manifest that a newer one has replaced.
-            let is_current = Some(&loss.manifest) == remote_log.manifest.as_ref();
-            missing_part = is_current.then_some(loss.missing);
-            loss.missing != MissingPart::Manifest
-        });
+        self.replicas
+            .downloads
+            .retain_read_failures(|prefix, loss| {
+                if manifest_prefix(remote_log) != Some(prefix) {
+                    return true;
+                }
+                // A slow consumer may have requested a manifest that a newer one has replaced.
+                let is_current = Some(&loss.manifest) == remote_log.manifest.as_ref();
+                missing_part = is_current.then_some(loss.missing);
+                loss.missing != MissingPart::Manifest
+            });
         missing_part
     }
 
@@ -181,8 +195,9 @@ impl Tiers {
         let offsets = remote.map_or(0, |remote_log| remote_log.start)..end;
         let now_ms = self.node().env.clock.wall_ms();
         if let Some(remote) = remote.filter(|remote_log| remote_log.end == end)
-            && let Some(manifest) =
-                prefix.rebuild_exact(offsets.clone(), remote.bytes, now_ms).await?
+            && let Some(manifest) = prefix
+                .rebuild_exact(offsets.clone(), remote.bytes, now_ms)
+                .await?
         {
             return Ok(manifest);
         }
@@ -199,7 +214,11 @@ impl Tiers {
         bytes_min: u64,
     ) -> Result<(), TieringError> {
         // Only the objects up to this offset are sure to belong to the history of this replica.
-        let end = job.partition.local_start().0.max(remote.map_or(0, |remote_log| remote_log.end));
+        let end = job
+            .partition
+            .local_start()
+            .0
+            .max(remote.map_or(0, |remote_log| remote_log.end));
         let mut manifest = self.manifest_from_listing(prefix, remote, end).await?;
         if prefix.size_from(&manifest, i64::MIN).await? < bytes_min {
             return Ok(());
@@ -209,7 +228,11 @@ impl Tiers {
         let new_remote = match (remote, manifest.objects.first()) {
             (Some(remote), _) => RemoteLogRange {
                 end,
-                last_epoch: if end == remote.end { remote.last_epoch } else { None },
+                last_epoch: if end == remote.end {
+                    remote.last_epoch
+                } else {
+                    None
+                },
                 crossing_transactions: if end == remote.end {
                     remote.crossing_transactions.clone()
                 } else {
@@ -217,9 +240,10 @@ impl Tiers {
                 },
                 ..remote.clone()
             },
-            (None, Some(first_object)) => {
-                RemoteLogRange { end, ..RemoteLogRange::empty(0, Offset(first_object.first)) }
-            }
+            (None, Some(first_object)) => RemoteLogRange {
+                end,
+                ..RemoteLogRange::empty(0, Offset(first_object.first))
+            },
             // The topic had lost its oldest records before it was tiered.
             (None, None) => {
                 return self
@@ -229,7 +253,8 @@ impl Tiers {
         };
         let id = job.partition.id();
         tracing::warn!(topic = %id.topic, partition = id.index, objects = manifest.objects.len(), "rebuilt the list of the records in the bucket");
-        self.publish_manifest(job, prefix, &mut manifest, remote, new_remote).await
+        self.publish_manifest(job, prefix, &mut manifest, remote, new_remote)
+            .await
     }
 
     /// Uploads the oldest records of a partition that wait for tiered storage, up to `OBJECTS_PER_COMMIT` objects. Then commits a manifest with the new objects, also if a later one has failed. Returns whether more records wait.
@@ -240,8 +265,10 @@ impl Tiers {
     ) -> Result<bool, TieringError> {
         let local_start = job.partition.local_start();
         let remote = job.partition.remote_log();
-        let mut new_remote =
-            remote.as_deref().cloned().unwrap_or_else(|| RemoteLogRange::empty(0, local_start));
+        let mut new_remote = remote
+            .as_deref()
+            .cloned()
+            .unwrap_or_else(|| RemoteLogRange::empty(0, local_start));
         let offsets = Offset(new_remote.end)..job.state.backlog.end;
         if offsets.is_empty() {
             return Ok(false);
@@ -253,8 +280,9 @@ impl Tiers {
         };
 
         let object_epoch = epoch_for_object_names(job, prefix, &new_remote).await?;
-        let (objects, upload_result) =
-            self.upload_objects(job, prefix, offsets.clone(), object_epoch).await;
+        let (objects, upload_result) = self
+            .upload_objects(job, prefix, offsets.clone(), object_epoch)
+            .await;
         let object_count = objects.len();
         let image = self.node().image();
         let loss_history = image
@@ -262,7 +290,12 @@ impl Tiers {
             .and_then(|topic| topic.partition(job.leader_partition.partition))
             .map(|partition| &partition.election_state);
 
-        for ObjectSummary { entry, epochs, transactions } in objects {
+        for ObjectSummary {
+            entry,
+            epochs,
+            transactions,
+        } in objects
+        {
             // The metadata lists the transactions that are open at the end of the uploaded records.
             for (producer, open_transaction) in transactions {
                 new_remote
@@ -287,9 +320,12 @@ impl Tiers {
             manifest.objects.push(entry);
         }
 
-        new_remote
-            .loss_boundaries
-            .drain(..new_remote.loss_boundaries.len().saturating_sub(TRUNCATION_EPOCHS_MAX));
+        new_remote.loss_boundaries.drain(
+            ..new_remote
+                .loss_boundaries
+                .len()
+                .saturating_sub(TRUNCATION_EPOCHS_MAX),
+        );
         let has_more = object_count == OBJECTS_PER_COMMIT && new_remote.end < offsets.end.0;
         if object_count > 0 {
             self.publish_manifest(job, prefix, &mut manifest, remote.as_deref(), new_remote)
@@ -317,11 +353,15 @@ impl Tiers {
             let manifest = prefix.get_manifest(name).await?;
             // Check that the first page is readable too, because each commit needs it.
             let any_timestamp = i64::MIN;
-            prefix.find_entry(&manifest, start, any_timestamp).await.map(|_| manifest)
+            prefix
+                .find_entry(&manifest, start, any_timestamp)
+                .await
+                .map(|_| manifest)
         };
         match read_manifest.await {
             Err(error @ (BucketError::Missing(_) | BucketError::Damaged(_))) => {
-                self.rebuild_manifest(job, prefix, uploaded, ANY_SIZE).await?;
+                self.rebuild_manifest(job, prefix, uploaded, ANY_SIZE)
+                    .await?;
                 Err(TieringError::Transient(error.to_string()))
             }
             result => Ok(Some(result?)),
@@ -349,7 +389,10 @@ impl Tiers {
 
         // If the last object is lost, it may have had the latest timestamp. Retain that, so that a search for it reaches the hole.
         let has_last_object = new_remote.end == new_remote.start
-            || prefix.find_entry(manifest, new_remote.end - 1, i64::MIN).await?.is_some();
+            || prefix
+                .find_entry(manifest, new_remote.end - 1, i64::MIN)
+                .await?
+                .is_some();
         let max_timestamp = manifest.max_timestamp().max(if has_last_object {
             -1
         } else {
@@ -358,7 +401,8 @@ impl Tiers {
 
         // Check the cluster's marker object again: if the bucket is a directory that was unmounted meanwhile, the objects went to the wrong disk.
         if let Some(bucket) = self.replicas.downloads.bucket() {
-            self.verify_cluster_prefix(bucket, MissingPrefix::Ignore).await?;
+            self.verify_cluster_prefix(bucket, MissingPrefix::Ignore)
+                .await?;
         }
 
         self.commit_remote_state(
@@ -398,7 +442,9 @@ impl Tiers {
             let remaining = offsets.clone();
             let now_ms = env.clock.wall_ms();
             let (object, content) = match self
-                .with_log(job, move |_, log| build_object(log, remaining, epoch, now_ms))
+                .with_log(job, move |_, log| {
+                    build_object(log, remaining, epoch, now_ms)
+                })
                 .await
             {
                 Ok(Some(object)) => object,
@@ -462,17 +508,28 @@ async fn epoch_for_object_names(
     if job.state.object_epoch_min.is_none() {
         let manifests = prefix.manifests_since(remote_log.revision).await?;
         // The next revision may be that of a leader which has died before its commit.
-        if manifests.iter().any(|(_, revision, _)| *revision > remote_log.revision + 1) {
+        if manifests
+            .iter()
+            .any(|(_, revision, _)| *revision > remote_log.revision + 1)
+        {
             let id = job.partition.id();
             tracing::warn!(topic = %id.topic, partition = id.index, "the bucket has uploads that the cluster has forgotten, as after a rollback; new records take their offsets");
         }
         let epochs_min = manifests.iter().map(|(name, _, epoch)| {
             let is_committed = remote_log.manifest.as_deref() == Some(name);
-            if is_committed { *epoch } else { epoch.saturating_add(1) }
+            if is_committed {
+                *epoch
+            } else {
+                epoch.saturating_add(1)
+            }
         });
         job.state.object_epoch_min = Some(epochs_min.max().unwrap_or(0));
     }
-    Ok(LeaderEpoch(job.leader_partition.leader_epoch.max(job.state.object_epoch_min.unwrap_or(0))))
+    Ok(LeaderEpoch(
+        job.leader_partition
+            .leader_epoch
+            .max(job.state.object_epoch_min.unwrap_or(0)),
+    ))
 }
 
 /// Builds one object for tiered storage from the first batches at `offsets`. Returns what the manifest and the metadata need to know of it, and its content. `None` if no batch ends among the offsets. `epoch` goes into the object's name.
@@ -490,14 +547,24 @@ fn build_object(
     loop {
         let remaining = draft.offsets().end..offsets.end;
         let is_first_read = draft.offsets().is_empty();
-        let first_batch = if is_first_read { FirstBatch::AnySize } else { FirstBatch::WithinLimit };
-        let slice =
-            match log.read_with(remaining.start, remaining.end, draft.free_bytes(), first_batch) {
-                // After a read error, the records before it still get their object.
-                Err(_) if !is_first_read => None,
-                slice => Some(slice?),
-            };
-        let Some(slice) = slice.filter(|slice| !slice.is_empty()) else { break };
+        let first_batch = if is_first_read {
+            FirstBatch::AnySize
+        } else {
+            FirstBatch::WithinLimit
+        };
+        let slice = match log.read_with(
+            remaining.start,
+            remaining.end,
+            draft.free_bytes(),
+            first_batch,
+        ) {
+            // After a read error, the records before it still get their object.
+            Err(_) if !is_first_read => None,
+            slice => Some(slice?),
+        };
+        let Some(slice) = slice.filter(|slice| !slice.is_empty()) else {
+            break;
+        };
         let end = draft.offsets().end;
 
         draft.reserve(slice.regions.iter().map(|region| region.len).sum());
@@ -534,5 +601,12 @@ fn build_object(
             )
         }));
     let (entry, content) = draft.finish(&aborted, epoch, now_ms);
-    Ok(Some((ObjectSummary { entry, epochs, transactions }, content)))
+    Ok(Some((
+        ObjectSummary {
+            entry,
+            epochs,
+            transactions,
+        },
+        content,
+    )))
 }

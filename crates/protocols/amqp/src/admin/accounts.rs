@@ -43,10 +43,16 @@ pub(crate) fn validate_user_name(name: &str) -> Result<()> {
 pub(crate) fn acls_for_tag(user: &str, tag: &str) -> Vec<Acl> {
     let management_api = Resource::topic(MANAGEMENT_ACL_TOPIC);
     let all_topics = Resource::topic(WILDCARD);
-    let describe_all = [(Action::Describe, Resource::CLUSTER), (Action::Describe, all_topics)];
+    let describe_all = [
+        (Action::Describe, Resource::CLUSTER),
+        (Action::Describe, all_topics),
+    ];
     let permissions = match tag {
         "administrator" => [
-            [(Action::Alter, Resource::CLUSTER), (Action::Create, Resource::CLUSTER)],
+            [
+                (Action::Alter, Resource::CLUSTER),
+                (Action::Create, Resource::CLUSTER),
+            ],
             describe_all,
         ]
         .concat(),
@@ -67,9 +73,15 @@ impl Permission {
     pub(crate) fn to_acls(&self) -> Result<Vec<Acl>> {
         validate_user_name(&self.user)?;
         let to_acl = |(action, pattern): (Action, &String)| {
-            Regex::from(pattern.clone()).check().map_err(|error| Kind::Invalid.error(error))?;
+            Regex::from(pattern.clone())
+                .check()
+                .map_err(|error| Kind::Invalid.error(error))?;
             let resource_name = format!("{AMQP_ACL_PREFIX}{}/{pattern}", escaped_host(&self.vhost));
-            Ok(Acl::allowing(&principal_of(&self.user), action, Resource::topic(&resource_name)))
+            Ok(Acl::allowing(
+                &principal_of(&self.user),
+                action,
+                Resource::topic(&resource_name),
+            ))
         };
         [
             (Action::Create, &self.configure),
@@ -88,7 +100,10 @@ pub(crate) fn permission_acls(policy: &Policy, user: &str, vhost: &str) -> Vec<A
     policy
         .acls()
         .amqp_acls_of(&principal_of(user))
-        .filter(|acl| acl.amqp_pattern().is_some_and(|(acl_vhost, _)| acl_vhost == vhost))
+        .filter(|acl| {
+            acl.amqp_pattern()
+                .is_some_and(|(acl_vhost, _)| acl_vhost == vhost)
+        })
         .cloned()
         .collect()
 }
@@ -100,8 +115,11 @@ impl AmqpAgent {
         if self.is_super_user(user) {
             return vec![ADMINISTRATOR_TAG];
         }
-        let has_tag =
-            |tag: &&str| acls_for_tag(user, tag).iter().all(|acl| policy.acls().contains(acl));
+        let has_tag = |tag: &&str| {
+            acls_for_tag(user, tag)
+                .iter()
+                .all(|acl| policy.acls().contains(acl))
+        };
         let mut tags = Vec::from_iter(USER_TAGS.into_iter().filter(has_tag));
         tags.retain(|tag| *tag != "monitoring" || !has_tag(&ADMINISTRATOR_TAG));
         tags
@@ -109,7 +127,10 @@ impl AmqpAgent {
 
     /// The ACLs that stand for the tags which `user` has now.
     pub(crate) fn acls_for_user_tags(&self, user: &str) -> Vec<Acl> {
-        self.user_tags(user).into_iter().flat_map(|tag| acls_for_tag(user, tag)).collect()
+        self.user_tags(user)
+            .into_iter()
+            .flat_map(|tag| acls_for_tag(user, tag))
+            .collect()
     }
 
     /// Lists the users in RabbitMQ's JSON. A password hash is included only if it was imported from RabbitMQ, which can read no other.
@@ -131,8 +152,12 @@ impl AmqpAgent {
         self.require(Action::Alter, Resource::CLUSTER)?;
         let policy = self.gateway().guard().policy();
         let image = self.gateway().image();
-        let vhosts_by_escaped_name =
-            BTreeMap::from_iter(image.topology().hosts().map(|name| (escaped_host(name), name)));
+        let vhosts_by_escaped_name = BTreeMap::from_iter(
+            image
+                .topology()
+                .hosts()
+                .map(|name| (escaped_host(name), name)),
+        );
         let mut permissions = BTreeMap::<_, Permission>::new();
         for acl in policy.acls().iter().filter(|acl| acl.host == WILDCARD) {
             let Some(((vhost, pattern), user)) =
@@ -141,20 +166,28 @@ impl AmqpAgent {
                 continue;
             };
 
-            let Some(vhost) = vhosts_by_escaped_name.get(vhost) else { continue };
+            let Some(vhost) = vhosts_by_escaped_name.get(vhost) else {
+                continue;
+            };
             let empty_permission = Permission {
                 user: user.to_owned(),
                 vhost: vhost.to_string(),
                 ..Permission::default()
             };
-            let permission = permissions.entry((user, *vhost)).or_insert(empty_permission);
+            let permission = permissions
+                .entry((user, *vhost))
+                .or_insert(empty_permission);
             let patterns = match acl.action {
                 Action::Create => &mut permission.configure,
                 Action::Write => &mut permission.write,
                 _ => &mut permission.read,
             };
             // Several ACLs for one action become alternatives of one regular expression.
-            *patterns += if patterns.is_empty() || pattern.is_empty() { "" } else { "|" };
+            *patterns += if patterns.is_empty() || pattern.is_empty() {
+                ""
+            } else {
+                "|"
+            };
             *patterns += pattern;
         }
         Ok(permissions.into_values().collect())

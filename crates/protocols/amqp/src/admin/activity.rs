@@ -15,7 +15,11 @@ use crate::driver::rpc::{QueueRequest, QueueResponse};
 
 /// The rates of a queue over the last few seconds, and its consumers.
 #[derive(Clone, Debug, Default, Serialize)]
-#[cfg_attr(feature = "http", derive(schemars::JsonSchema), schemars(rename = "QueueActivity"))]
+#[cfg_attr(
+    feature = "http",
+    derive(schemars::JsonSchema),
+    schemars(rename = "QueueActivity")
+)]
 pub struct Activity {
     /// New messages.
     pub published_per_second: f64,
@@ -51,7 +55,9 @@ impl AmqpAgent {
     /// Returns the publish, delivery and settlement rates of a queue, and its consumers.
     #[env::boxed]
     pub async fn queue_activity(&self, vhost: &str, name: &str) -> Result<Activity> {
-        let queue = self.connect_as_operator(vhost)?.authorized_queue(name, Action::Describe)?;
+        let queue = self
+            .connect_as_operator(vhost)?
+            .authorized_queue(name, Action::Describe)?;
         let (cluster_stats, activity) = tokio::join!(
             self.gateway().stats_collector().cluster_stats(),
             self.consumer_activity(&queue)
@@ -64,9 +70,13 @@ impl AmqpAgent {
 
     /// Asks the leader of each partition of a queue for its delivery rate, settlement rate and consumers, and adds them up. The publish rate stays zero.
     pub(crate) async fn consumer_activity(&self, queue: &Queue) -> Result<Activity> {
-        let requests = self.queue_manager.partition_indexes(queue).map(|partition| {
-            self.queue_manager.call_dispatcher(queue, partition, QueueRequest::Activity)
-        });
+        let requests = self
+            .queue_manager
+            .partition_indexes(queue)
+            .map(|partition| {
+                self.queue_manager
+                    .call_dispatcher(queue, partition, QueueRequest::Activity)
+            });
         let responses = timeout(QUEUE_STATS_TIMEOUT, join_all(Vec::from_iter(requests))).await;
 
         let mut total = Activity::default();
@@ -97,6 +107,9 @@ impl AmqpAgent {
                 consumers.entry(key).or_insert(new_entry).unacknowledged += unacknowledged;
             }
         }
-        Ok(Activity { consumers: consumers.into_values().collect(), ..total })
+        Ok(Activity {
+            consumers: consumers.into_values().collect(),
+            ..total
+        })
     }
 }

@@ -50,9 +50,18 @@ impl AmqpAgent {
         let mut queue = name.to_owned();
         if let Some(exchange) = exchange {
             connection.authorized_exchange(exchange, Action::Read)?;
-            let exclusive_queue = NewQueue { is_exclusive: true, ..NewQueue::default() };
-            let target =
-                connection.declare_queue(exclusive_queue).await?.0.declaration.name.local.clone();
+            let exclusive_queue = NewQueue {
+                is_exclusive: true,
+                ..NewQueue::default()
+            };
+            let target = connection
+                .declare_queue(exclusive_queue)
+                .await?
+                .0
+                .declaration
+                .name
+                .local
+                .clone();
             queue = target.to_string();
             connection
                 .set_binding(
@@ -76,16 +85,24 @@ impl AmqpAgent {
             ..SubscriptionOptions::default()
         };
         // No credit yet: each poll of the command line grants its own.
-        let subscription = receiver.subscribe(&queue, options, FlowControl::Credit(0)).await?;
+        let subscription = receiver
+            .subscribe(&queue, options, FlowControl::Credit(0))
+            .await?;
         let eviction = connection.until_evicted().boxed();
-        Ok(CliConsumer { connection, receiver, subscription, eviction })
+        Ok(CliConsumer {
+            connection,
+            receiver,
+            subscription,
+            eviction,
+        })
     }
 }
 
 impl Subscriber for CliConsumer {
     /// Grants credit for `max` messages, and waits until at least one has arrived. Fails if the subscription ends, or the node closes its connections.
     fn next_messages(&mut self, max: u32) -> BoxFuture<'_, Result<Vec<ReceivedMessage>>> {
-        self.receiver.set_flow_control(self.subscription, FlowControl::Credit(max));
+        self.receiver
+            .set_flow_control(self.subscription, FlowControl::Credit(max));
         Box::pin(poll_fn(|context| {
             if self.eviction.poll_unpin(context).is_ready() {
                 return Poll::Ready(Err(unavailable("The node stops, or has lost its cluster.")));
@@ -105,12 +122,17 @@ impl Subscriber for CliConsumer {
                     ReceiverEvent::Drained(_) => {}
                 }
             }
-            if messages.is_empty() { Poll::Pending } else { Poll::Ready(Ok(messages)) }
+            if messages.is_empty() {
+                Poll::Pending
+            } else {
+                Poll::Ready(Ok(messages))
+            }
         }))
     }
 
     fn settle(&mut self) {
-        self.receiver.settle(0..=self.receiver.last_tag(), Outcome::Accept, None);
+        self.receiver
+            .settle(0..=self.receiver.last_tag(), Outcome::Accept, None);
     }
 
     fn evicted(&mut self) -> BoxFuture<'_, ()> {
@@ -132,13 +154,18 @@ impl Subscriber for CliConsumer {
 /// Converts a delivery for the command line. All header values become strings.
 fn to_received_message(delivery: &Delivery) -> ReceivedMessage {
     let message = delivery.message();
-    let headers = message.parsed_properties().headers.into_iter().flatten().map(|(name, value)| {
-        let text = match field_to_json(value) {
-            Json::String(text) => text,
-            other => other.to_string(),
-        };
-        (String::from_utf8_lossy(name).into_owned(), text)
-    });
+    let headers = message
+        .parsed_properties()
+        .headers
+        .into_iter()
+        .flatten()
+        .map(|(name, value)| {
+            let text = match field_to_json(value) {
+                Json::String(text) => text,
+                other => other.to_string(),
+            };
+            (String::from_utf8_lossy(name).into_owned(), text)
+        });
     ReceivedMessage {
         name: message.key.to_owned(),
         headers: headers.collect(),

@@ -60,7 +60,9 @@ pub(crate) fn classify_dead_letter_queues(
     // A retry leads back to a queue that has a dead-letter exchange itself.
     let leads_to_retry = nodes_leading_to(topology, &work_queues);
     for (exchange, target) in binding_edges(topology) {
-        let RouteNode::Queue(queue) = target else { continue };
+        let RouteNode::Queue(queue) = target else {
+            continue;
+        };
         match content_by_node.get(&exchange).copied() {
             Some(content) => raise_content(&mut content_by_node, target, content),
             None => _ = work_queues.insert(queue),
@@ -76,7 +78,9 @@ pub(crate) fn classify_dead_letter_queues(
 
     let leads_to_work_queue = nodes_leading_to(topology, &work_queues);
     let contents = content_by_node.into_iter().filter_map(|(node, content)| {
-        let RouteNode::Queue(key @ (vhost, name)) = node else { return None };
+        let RouteNode::Queue(key @ (vhost, name)) = node else {
+            return None;
+        };
         let queue = topology.queue(vhost, name)?;
         let expires_into = |nodes: &BTreeSet<RouteNode<'_>>| {
             is_delay_queue(queue)
@@ -117,9 +121,14 @@ fn nodes_leading_to<'a>(
 ) -> BTreeSet<RouteNode<'a>> {
     let delay_queues = topology.queues().filter(|queue| is_delay_queue(queue));
     let expiry_edges = delay_queues.filter_map(|queue| {
-        Some((RouteNode::Queue(qualified_name(queue)), dead_letter_destination(queue)?))
+        Some((
+            RouteNode::Queue(qualified_name(queue)),
+            dead_letter_destination(queue)?,
+        ))
     });
-    let reversed = binding_edges(topology).chain(expiry_edges).map(|(from, to)| (to, from));
+    let reversed = binding_edges(topology)
+        .chain(expiry_edges)
+        .map(|(from, to)| (to, from));
     reachable_nodes(work_queues.iter().copied().map(RouteNode::Queue), reversed)
 }
 
@@ -158,7 +167,12 @@ fn qualified_name(queue: &Queue) -> QualifiedName<'_> {
     (&queue.declaration.name.host, &queue.declaration.name.local)
 }
 
-fn is_delay_queue(Queue { arguments: queue_arguments, .. }: &Queue) -> bool {
+fn is_delay_queue(
+    Queue {
+        arguments: queue_arguments,
+        ..
+    }: &Queue,
+) -> bool {
     queue_arguments.message_ttl_ms.is_some() && queue_arguments.dead_letter_exchange.is_some()
 }
 

@@ -93,12 +93,15 @@ fn append_json_value(name: Option<&str>, json: &Json, out: &mut TableBuilder) {
     let value = match json {
         Json::Null => Value::Void,
         Json::Bool(flag) => Value::Bool(*flag),
-        Json::Number(number) => number
-            .as_i64()
-            .map_or_else(|| Value::Double(number.as_f64().unwrap_or_default()), Value::long),
+        Json::Number(number) => number.as_i64().map_or_else(
+            || Value::Double(number.as_f64().unwrap_or_default()),
+            Value::long,
+        ),
         Json::String(text) => Value::text(text),
         Json::Array(items) => {
-            items.iter().for_each(|item| append_json_value(None, item, &mut nested));
+            items
+                .iter()
+                .for_each(|item| append_json_value(None, item, &mut nested));
             nested.array()
         }
         Json::Object(entries) => {
@@ -114,7 +117,9 @@ fn append_json_value(name: Option<&str>, json: &Json, out: &mut TableBuilder) {
 
 pub(crate) fn json_to_table(arguments: &Arguments) -> TableBuilder {
     let mut table = TableBuilder::default();
-    arguments.iter().for_each(|(name, json)| append_json_value(Some(name), json, &mut table));
+    arguments
+        .iter()
+        .for_each(|(name, json)| append_json_value(Some(name), json, &mut table));
     table
 }
 
@@ -128,7 +133,9 @@ pub(crate) fn field_to_json(value: Value<'_>) -> Json {
         Value::Double(double) => json!(double),
         Value::Array(items) => items.map(field_to_json).collect(),
         Value::Table(table) => Json::Object(table_to_json(table.encoded())),
-        other => json!(String::from_utf8_lossy(&other.to_untyped_bytes().unwrap_or_default())),
+        other => json!(String::from_utf8_lossy(
+            &other.to_untyped_bytes().unwrap_or_default()
+        )),
     }
 }
 
@@ -136,9 +143,16 @@ pub(crate) fn field_to_json(value: Value<'_>) -> Json {
 pub(crate) fn table_to_json(table: &[u8]) -> Arguments {
     topology::parse_table(table)
         .filter(|(name, _)| {
-            topology::INTERNAL_ARGUMENTS.iter().all(|internal| *name != internal.as_bytes())
+            topology::INTERNAL_ARGUMENTS
+                .iter()
+                .all(|internal| *name != internal.as_bytes())
         })
-        .map(|(name, value)| (String::from_utf8_lossy(name).into_owned(), field_to_json(value)))
+        .map(|(name, value)| {
+            (
+                String::from_utf8_lossy(name).into_owned(),
+                field_to_json(value),
+            )
+        })
         .collect()
 }
 
@@ -199,15 +213,22 @@ impl BindingDefinition {
 
 /// Reads the field `tags` of an entry. RabbitMQ writes it as a list, and before version 3.9 as one comma-separated string.
 pub(crate) fn parse_tags(entry: &Json) -> Vec<&str> {
-    let list_items = entry["tags"].as_array().into_iter().flatten().filter_map(Json::as_str);
-    let tags = list_items.chain(entry["tags"].as_str()).flat_map(|tags| tags.split(','));
+    let list_items = entry["tags"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(Json::as_str);
+    let tags = list_items
+        .chain(entry["tags"].as_str())
+        .flat_map(|tags| tags.split(','));
     tags.map(str::trim).filter(|tag| !tag.is_empty()).collect()
 }
 
 /// Deserializes a JSON object of a RabbitMQ definitions file. Null fields and an empty list of arguments count as absent, because some tools write those for no arguments.
 pub(crate) fn parse_definition<T: serde::de::DeserializeOwned>(mut entry: Json) -> Result<T> {
-    let fields =
-        entry.as_object_mut().ok_or_else(|| Kind::Invalid.error("it is no JSON object"))?;
+    let fields = entry
+        .as_object_mut()
+        .ok_or_else(|| Kind::Invalid.error("it is no JSON object"))?;
     fields.retain(|name, value| !(value.is_null() || (name == "arguments" && *value == json!([]))));
     serde_json::from_value(entry).map_err(|error| Kind::Invalid.error(error))
 }

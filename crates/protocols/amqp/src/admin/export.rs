@@ -30,13 +30,18 @@ impl AmqpAgent {
         };
 
         let is_predeclared = |name: &str| name.is_empty() || name.starts_with("amq.");
-        let policies = topology.policies().filter(|policy| is_exported(&policy.name.host));
+        let policies = topology
+            .policies()
+            .filter(|policy| is_exported(&policy.name.host));
         let exchanges = topology.exchanges().filter(|exchange| {
             is_exported(&exchange.name.host) && !is_predeclared(&exchange.name.local)
         });
-        let queues = topology.queues().map(|queue| &queue.declaration).filter(|declaration| {
-            is_exported(&declaration.name.host) && declaration.owner.is_none()
-        });
+        let queues = topology
+            .queues()
+            .map(|queue| &queue.declaration)
+            .filter(|declaration| {
+                is_exported(&declaration.name.host) && declaration.owner.is_none()
+            });
         let bindings = topology.bindings().filter(|binding| {
             is_exported(&binding.source.host) && has_non_exclusive_target(binding)
         });
@@ -58,21 +63,31 @@ impl AmqpAgent {
 
         if let Some(vhost) = vhost {
             // The file of a single virtual host does not name it in its entries.
-            let sections =
-                file.as_object_mut().into_iter().flat_map(|sections| sections.values_mut());
-            let entries =
-                sections.filter_map(Json::as_array_mut).flatten().filter_map(Json::as_object_mut);
+            let sections = file
+                .as_object_mut()
+                .into_iter()
+                .flat_map(|sections| sections.values_mut());
+            let entries = sections
+                .filter_map(Json::as_array_mut)
+                .flatten()
+                .filter_map(Json::as_object_mut);
             entries.for_each(|entry| _ = entry.remove("vhost"));
 
             let vhost_json = self.vhost_to_json(vhost);
             file["description"] = vhost_json["description"].clone();
             file["metadata"] = vhost_json["metadata"].clone();
-            file["limits"] =
-                json!(self.configured_limits(LimitScope::Vhost).remove(vhost).unwrap_or_default());
+            file["limits"] = json!(
+                self.configured_limits(LimitScope::Vhost)
+                    .remove(vhost)
+                    .unwrap_or_default()
+            );
             return Ok(file);
         }
 
-        file["vhosts"] = topology.hosts().map(|name| self.vhost_to_json(name)).collect();
+        file["vhosts"] = topology
+            .hosts()
+            .map(|name| self.vhost_to_json(name))
+            .collect();
         file["users"] = json!(self.rabbitmq_users()?);
         file["permissions"] = json!(self.rabbitmq_permissions()?);
         (file["topic_permissions"], file["walser_notes"]) =
@@ -101,14 +116,22 @@ impl AmqpAgent {
     fn export_deny_acls(&self, existing_permissions: &[TopicPermissionDefinition]) -> (Json, Json) {
         let image = self.gateway().image();
         let policy = self.gateway().guard().policy();
-        let topic_exchanges =
-            image.topology().exchanges().filter(|exchange| exchange.kind == ExchangeType::Topic);
+        let topic_exchanges = image
+            .topology()
+            .exchanges()
+            .filter(|exchange| exchange.kind == ExchangeType::Topic);
         let exchanges = BTreeMap::from_iter(topic_exchanges.map(|exchange| {
-            (exchange_resource(&exchange.name.host, &exchange.name.local), &exchange.name)
+            (
+                exchange_resource(&exchange.name.host, &exchange.name.local),
+                &exchange.name,
+            )
         }));
         let mut permissions = BTreeMap::from_iter(existing_permissions.iter().map(|permission| {
             (
-                (&*permission.user, exchange_resource(&permission.vhost, &permission.exchange)),
+                (
+                    &*permission.user,
+                    exchange_resource(&permission.vhost, &permission.exchange),
+                ),
                 json!(permission),
             )
         }));
@@ -118,7 +141,12 @@ impl AmqpAgent {
             acl.kind == ResourceKind::Topic && acl.mqtt_filter().or(acl.nats_filter()).is_none()
         };
 
-        for acl in policy.acls().iter().filter(|acl| !acl.allows).filter(is_about_queues) {
+        for acl in policy
+            .acls()
+            .iter()
+            .filter(|acl| !acl.allows)
+            .filter(is_about_queues)
+        {
             let user = acl
                 .principal
                 .strip_prefix("User:")
@@ -128,8 +156,9 @@ impl AmqpAgent {
             match user.zip(exchanges.get(&acl.name)) {
                 Some((user, name)) if is_expressible => {
                     let allow_all = json!({ "user": user, "vhost": *name.host, "exchange": *name.local, "write": ".*", "read": ".*" });
-                    permissions.entry((user, acl.name.clone())).or_insert(allow_all)
-                        [acl.action.name()] = json!("^$");
+                    permissions
+                        .entry((user, acl.name.clone()))
+                        .or_insert(allow_all)[acl.action.name()] = json!("^$");
                 }
                 _ => notes.push(format!("RabbitMQ has no such denial: {acl}")),
             }
@@ -139,7 +168,9 @@ impl AmqpAgent {
             .users()
             .iter()
             .filter(|(_, credentials)| {
-                credentials.values().all(|credential| credential.to_rabbitmq().is_none())
+                credentials
+                    .values()
+                    .all(|credential| credential.to_rabbitmq().is_none())
             })
             .count();
         notes.extend((users_without_hash > 0).then(|| format!("{users_without_hash} of the users have no password in this file, because it did not come from RabbitMQ")));

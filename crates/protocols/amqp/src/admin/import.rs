@@ -106,7 +106,10 @@ fn string_field<'a>(entry: &'a Json, field: &str) -> &'a str {
 }
 
 fn parse_limits(value: &Json, scope: LimitScope, name: &str) -> Result<Vec<Parameter>> {
-    parse_object(value).iter().map(|(key, value)| scope.parse_limit(name, key, value)).collect()
+    parse_object(value)
+        .iter()
+        .map(|(key, value)| scope.parse_limit(name, key, value))
+        .collect()
 }
 
 impl ImportReport {
@@ -125,7 +128,10 @@ impl ImportReport {
             .into_iter()
             .find_map(|field| entry[field].as_str())
             .unwrap_or_default();
-        self.refused.push(format!("entry {} of {section} ({name:.100}): {reason}", index + 1));
+        self.refused.push(format!(
+            "entry {} of {section} ({name:.100}): {reason}",
+            index + 1
+        ));
     }
 
     /// Records that a section of the file is not imported, unless it is empty.
@@ -218,9 +224,13 @@ impl AmqpAgent {
         let mut report = ImportReport::default();
         let mut dry_run_topology = self.gateway().image().topology().clone();
         let existing_policies = BTreeMap::from_iter(
-            dry_run_topology.policies().map(|policy| (policy.name.clone(), policy.clone())),
+            dry_run_topology
+                .policies()
+                .map(|policy| (policy.name.clone(), policy.clone())),
         );
-        let policies = section_entries(file, "policies").iter().filter(|_| can_alter_cluster);
+        let policies = section_entries(file, "policies")
+            .iter()
+            .filter(|_| can_alter_cluster);
         let policies = policies.filter_map(|entry| {
             match ImportEntry::parse(ImportStep::Policy, entry, vhost) {
                 Ok(Some(ImportEntry::Policy(definition))) => definition.to_policy().ok(),
@@ -228,7 +238,9 @@ impl AmqpAgent {
             }
         });
         let replaced_policies = Vec::from_iter(policies.filter(|policy| {
-            existing_policies.get(&policy.name).is_some_and(|existing| **existing != *policy)
+            existing_policies
+                .get(&policy.name)
+                .is_some_and(|existing| **existing != *policy)
         }));
 
         if can_alter_cluster {
@@ -269,10 +281,15 @@ impl AmqpAgent {
             } else {
                 let pending_changes =
                     Vec::from_iter(parsed_entries.map(|parsed| self.apply_entry(parsed)));
-                stream::iter(pending_changes).buffered(CONCURRENT_DECLARATIONS_MAX).collect().await
+                stream::iter(pending_changes)
+                    .buffered(CONCURRENT_DECLARATIONS_MAX)
+                    .collect()
+                    .await
             };
-            for (index, (entry, outcome)) in
-                section_entries(file, section).iter().zip(outcomes).enumerate()
+            for (index, (entry, outcome)) in section_entries(file, section)
+                .iter()
+                .zip(outcomes)
+                .enumerate()
             {
                 match outcome {
                     Ok(None) => {}
@@ -292,7 +309,10 @@ impl AmqpAgent {
             }
         }
 
-        for queue in section_entries(file, "queues").iter().filter(|_| can_alter_cluster) {
+        for queue in section_entries(file, "queues")
+            .iter()
+            .filter(|_| can_alter_cluster)
+        {
             let name = string_field(queue, "name");
             if self.is_other_protocol_topic(&queue_topic_name(
                 queue["vhost"].as_str().unwrap_or(vhost),
@@ -303,12 +323,19 @@ impl AmqpAgent {
         }
 
         report.notes.extend(replaced_policies.iter().map(|policy| {
-            format!("the policy {} replaces another of that name", policy.name.local)
+            format!(
+                "the policy {} replaces another of that name",
+                policy.name.local
+            )
         }));
         let image = self.gateway().image();
         report_unsupported(
             file,
-            if is_dry_run { &dry_run_topology } else { image.topology() },
+            if is_dry_run {
+                &dry_run_topology
+            } else {
+                image.topology()
+            },
             &mut report,
         );
         Ok(report)
@@ -331,7 +358,8 @@ impl AmqpAgent {
             }
             Some(ImportEntry::OperatorPolicy(policy)) => self.set_operator_policy(&policy).await?,
             Some(ImportEntry::Parameters(parameters)) => {
-                self.import_parameters(parameters, ImportMode::Apply).await?
+                self.import_parameters(parameters, ImportMode::Apply)
+                    .await?
             }
         }))
     }
@@ -368,7 +396,10 @@ impl AmqpAgent {
                 is_durable: exchange.durable,
                 is_auto_delete: exchange.auto_delete,
                 is_internal: exchange.internal,
-                arguments: json_to_table(&exchange.arguments).table().encoded().to_vec(),
+                arguments: json_to_table(&exchange.arguments)
+                    .table()
+                    .encoded()
+                    .to_vec(),
                 policy: None,
             }),
             ImportEntry::Queue(queue) => {
@@ -391,7 +422,10 @@ impl AmqpAgent {
                 source: Name::new(&*binding.vhost, &*binding.source),
                 key: binding.routing_key.as_str().into(),
                 target: binding.parse_target()?,
-                arguments: json_to_table(&binding.arguments).table().normalized().into(),
+                arguments: json_to_table(&binding.arguments)
+                    .table()
+                    .normalized()
+                    .into(),
             }),
             ImportEntry::DefaultQueueType(vhost, queue_type) => TopologyRequest::SetQuorumDefault(
                 vhost.as_str().into(),
@@ -432,15 +466,26 @@ impl AmqpAgent {
         accounts: &mut Accounts,
         report: &mut ImportReport,
     ) -> Result<()> {
-        let mode = if accounts.is_dry_run { ImportMode::DryRun } else { ImportMode::Apply };
+        let mode = if accounts.is_dry_run {
+            ImportMode::DryRun
+        } else {
+            ImportMode::Apply
+        };
         // A dry run tells which users the import will leave as they are.
-        let untouched_users =
-            self.import_accounts(Accounts { is_dry_run: true, ..accounts.clone() }).await?.kept;
+        let untouched_users = self
+            .import_accounts(Accounts {
+                is_dry_run: true,
+                ..accounts.clone()
+            })
+            .await?
+            .kept;
         let is_imported = |user: &str| {
             validate_user_name(user).is_ok()
                 && user != GUEST_USER
                 && !self.is_super_user(user)
-                && untouched_users.iter().all(|existing_user| existing_user != user)
+                && untouched_users
+                    .iter()
+                    .all(|existing_user| existing_user != user)
         };
 
         for entry in section_entries(file, "topic_permissions")
@@ -454,7 +499,10 @@ impl AmqpAgent {
                 write: string_field(entry, "write").to_owned(),
                 read: string_field(entry, "read").to_owned(),
             };
-            match self.import_parameters(vec![permission.to_set_parameter()], mode).await {
+            match self
+                .import_parameters(vec![permission.to_set_parameter()], mode)
+                .await
+            {
                 Ok(is_changed) => {
                     report.count_entry(is_changed);
                     // An export writes a denial as this pattern, which allows no routing key.
@@ -502,7 +550,10 @@ impl AmqpAgent {
         report: &mut ImportReport,
     ) -> Result<()> {
         let is_dry_run = mode == ImportMode::DryRun;
-        let mut accounts = Accounts { is_dry_run, ..Accounts::default() };
+        let mut accounts = Accounts {
+            is_dry_run,
+            ..Accounts::default()
+        };
         let mut new_passwords = Vec::new();
         let policy = self.gateway().guard().policy();
         for section in ACCOUNT_SECTIONS {
@@ -540,7 +591,9 @@ impl AmqpAgent {
                         entry["vhost"] = json!(entry["vhost"].as_str().unwrap_or(vhost));
                         let permission: Permission = parse_definition(entry)?;
                         accounts.rules.extend(permission.to_acls()?);
-                        accounts.replaced.extend(permission_acls(&policy, user, &permission.vhost));
+                        accounts
+                            .replaced
+                            .extend(permission_acls(&policy, user, &permission.vhost));
                         Ok(())
                     }
                     // Topic permissions are imported below, with the limits.
@@ -553,10 +606,14 @@ impl AmqpAgent {
         }
 
         let defined_users = BTreeSet::from_iter(
-            section_entries(file, "users").iter().map(|entry| string_field(entry, "name")),
+            section_entries(file, "users")
+                .iter()
+                .map(|entry| string_field(entry, "name")),
         );
         let users_with_permissions = BTreeSet::from_iter(
-            section_entries(file, "permissions").iter().map(|entry| string_field(entry, "user")),
+            section_entries(file, "permissions")
+                .iter()
+                .map(|entry| string_field(entry, "user")),
         );
         for user in users_with_permissions
             .difference(&defined_users)
@@ -567,11 +624,15 @@ impl AmqpAgent {
             ));
         }
 
-        if section_entries(file, "users").iter().any(|entry| entry["name"] == GUEST_USER) {
+        if section_entries(file, "users")
+            .iter()
+            .any(|entry| entry["name"] == GUEST_USER)
+        {
             report.notes.push("the user guest is left out with its permissions, because RabbitMQ lets it in only on loopback".to_owned());
         }
 
-        self.import_user_restrictions(file, vhost, &mut accounts, report).await?;
+        self.import_user_restrictions(file, vhost, &mut accounts, report)
+            .await?;
         let mut import_result = self.import_accounts(accounts).await?;
         for (user, password) in new_passwords {
             import_result.added += 1;
@@ -604,9 +665,10 @@ fn collect_user(entry: &Json, accounts: &mut Accounts, notes: &mut Vec<String>) 
         hash => {
             let credential =
                 Credential::from_rabbitmq_hash(hash, entry["hashing_algorithm"].as_str());
-            accounts
-                .users
-                .push((name.to_owned(), credential.map_err(|error| Kind::Invalid.error(error))?));
+            accounts.users.push((
+                name.to_owned(),
+                credential.map_err(|error| Kind::Invalid.error(error))?,
+            ));
         }
     }
 
@@ -628,7 +690,13 @@ fn deny_acls_for(
     reason: &str,
     notes: &mut Vec<String>,
 ) -> Vec<Acl> {
-    let TopicPermissionDefinition { user, vhost, exchange, write, read } = permission;
+    let TopicPermissionDefinition {
+        user,
+        vhost,
+        exchange,
+        write,
+        read,
+    } = permission;
     let resource = exchange_resource(vhost, exchange);
     let denied_actions = [(Action::Write, write), (Action::Read, read)]
         .into_iter()
@@ -652,15 +720,19 @@ fn report_unsupported(file: &Json, topology: &Topology, report: &mut ImportRepor
         else {
             continue;
         };
-        report.notes.extend(
-            policy.unsupported_keys().map(|key| {
-                format!("the key {key} of the policy {} has no effect", policy.name.local)
-            }),
-        );
+        report.notes.extend(policy.unsupported_keys().map(|key| {
+            format!(
+                "the key {key} of the policy {} has no effect",
+                policy.name.local
+            )
+        }));
         for queue_type in [QueueType::Classic, QueueType::Quorum, QueueType::Stream] {
-            let Some(key) = policy.inapplicable_key(queue_type) else { continue };
-            let queues_of_type =
-                topology.queues().filter(|queue| queue.arguments.kind == queue_type);
+            let Some(key) = policy.inapplicable_key(queue_type) else {
+                continue;
+            };
+            let queues_of_type = topology
+                .queues()
+                .filter(|queue| queue.arguments.kind == queue_type);
             let skipped_queue = queues_of_type
                 .map(|queue| &queue.declaration.name)
                 .find(|name| policy.matches(name));
@@ -673,7 +745,9 @@ fn report_unsupported(file: &Json, topology: &Topology, report: &mut ImportRepor
     let is_supported =
         |entry: &&Json| [OPERATOR_POLICY, VHOST_LIMITS].contains(&string_field(entry, "component"));
     let unsupported_parameters = Vec::from_iter(
-        section_entries(file, "parameters").iter().filter(|entry| !is_supported(entry)),
+        section_entries(file, "parameters")
+            .iter()
+            .filter(|entry| !is_supported(entry)),
     );
     for entry in &unsupported_parameters {
         report.notes.push(format!(
@@ -682,16 +756,24 @@ fn report_unsupported(file: &Json, topology: &Topology, report: &mut ImportRepor
             string_field(entry, "name")
         ));
     }
-    let is_already_reported = report.left_out.iter().any(|(section, _)| section == "parameters");
+    let is_already_reported = report
+        .left_out
+        .iter()
+        .any(|(section, _)| section == "parameters");
     if !unsupported_parameters.is_empty() && !is_already_reported {
-        report.left_out.push(("parameters".to_owned(), unsupported_parameters.len()));
+        report
+            .left_out
+            .push(("parameters".to_owned(), unsupported_parameters.len()));
     }
 
     let is_known_section = |name: &&String| {
         IMPORT_STEPS.iter().any(|(_, section)| section == *name)
             || ACCOUNT_SECTIONS.contains(&name.as_str())
     };
-    let sections = file.as_object().into_iter().flat_map(|object| object.keys());
+    let sections = file
+        .as_object()
+        .into_iter()
+        .flat_map(|object| object.keys());
     sections
         .filter(|section| !is_known_section(section) && *section != "walser_notes")
         .for_each(|section| report.record_skipped_section(file, section));

@@ -43,7 +43,10 @@ impl TopicPermissionDefinition {
     }
 
     pub(crate) fn to_set_parameter(&self) -> Parameter {
-        let patterns = KeyPatterns { write: self.write.clone(), read: self.read.clone() };
+        let patterns = KeyPatterns {
+            write: self.write.clone(),
+            read: self.read.clone(),
+        };
         Parameter::TopicPermission(self.user_and_exchange(), Some(patterns))
     }
 
@@ -57,12 +60,14 @@ impl LimitScope {
     /// Returns the two limits that the virtual host or the user `name` can have.
     pub(crate) fn possible_limits(self, name: &str) -> [Limit; 2] {
         match self {
-            LimitScope::Vhost => {
-                [Limit::HostConnections(name.into()), Limit::HostQueues(name.into())]
-            }
-            LimitScope::User => {
-                [Limit::UserConnections(name.into()), Limit::UserChannels(name.into())]
-            }
+            LimitScope::Vhost => [
+                Limit::HostConnections(name.into()),
+                Limit::HostQueues(name.into()),
+            ],
+            LimitScope::User => [
+                Limit::UserConnections(name.into()),
+                Limit::UserChannels(name.into()),
+            ],
         }
     }
 
@@ -78,7 +83,10 @@ impl LimitScope {
     pub(crate) fn parse_limit(self, name: &str, key: &str, value: &Json) -> Result<Parameter> {
         let max = value.as_i64().or_else(|| value.as_str()?.parse().ok());
         let max = max.ok_or_else(|| Kind::Invalid.error("a limit is a whole number"))?;
-        Ok(Parameter::Limit(self.find_limit(name, key)?, Some(max.try_into().unwrap_or(UNLIMITED))))
+        Ok(Parameter::Limit(
+            self.find_limit(name, key)?,
+            Some(max.try_into().unwrap_or(UNLIMITED)),
+        ))
     }
 }
 
@@ -87,7 +95,9 @@ pub(crate) fn parse_object(value: &Json) -> Map<String, Json> {
     let pairs = value.as_array().into_iter().flatten();
     let pair_entries =
         pairs.filter_map(|pair| Some((pair[0].as_str()?.to_owned(), pair[1].clone())));
-    pair_entries.chain(value.as_object().cloned().unwrap_or_default()).collect()
+    pair_entries
+        .chain(value.as_object().cloned().unwrap_or_default())
+        .collect()
 }
 
 /// Reads the description and the tags from the JSON of a virtual host. A top-level field overrides the one under `metadata`.
@@ -109,7 +119,11 @@ impl AmqpAgent {
     pub(crate) async fn set_parameter(&self, parameter: Parameter) -> Result<bool> {
         self.require(Action::Alter, Resource::CLUSTER)?;
         let subject = format!("{parameter:?}");
-        match self.queue_manager.change_topology(TopologyRequest::SetParameter(parameter)).await {
+        match self
+            .queue_manager
+            .change_topology(TopologyRequest::SetParameter(parameter))
+            .await
+        {
             Ok(false) => Ok(false),
             outcome => self.audit("SetParameter", &subject, outcome),
         }
@@ -129,8 +143,12 @@ impl AmqpAgent {
     pub(crate) fn vhost_to_json(&self, vhost: &str) -> Json {
         let image = self.gateway().image();
         let queue_type = default_queue_type_name(image.topology(), vhost);
-        let Description { text, tags } =
-            image.topology().parameters().description(vhost).cloned().unwrap_or_default();
+        let Description { text, tags } = image
+            .topology()
+            .parameters()
+            .description(vhost)
+            .cloned()
+            .unwrap_or_default();
 
         let metadata =
             json!({ "description": text, "tags": tags, "default_queue_type": queue_type });
@@ -145,9 +163,17 @@ impl AmqpAgent {
         let image = self.gateway().image();
         let mut limits_by_name = BTreeMap::<_, Map<_, _>>::new();
         for (limit, value) in image.topology().parameters().limits() {
-            let name = if scope == LimitScope::Vhost { limit.host() } else { limit.user() };
+            let name = if scope == LimitScope::Vhost {
+                limit.host()
+            } else {
+                limit.user()
+            };
             if let Some(name) = name {
-                let json_value = if value == UNLIMITED { json!(-1) } else { json!(value) };
+                let json_value = if value == UNLIMITED {
+                    json!(-1)
+                } else {
+                    json!(value)
+                };
                 limits_by_name
                     .entry(name.to_string())
                     .or_default()

@@ -52,7 +52,11 @@ impl From<&Policy> for PolicyDefinition {
 impl PolicyDefinition {
     /// Describes the policy for the audit log.
     fn audit_subject(&self, policy: &Policy) -> String {
-        format!("{}: {}", policy.name, serde_json::json!([self.pattern, self.definition]))
+        format!(
+            "{}: {}",
+            policy.name,
+            serde_json::json!([self.pattern, self.definition])
+        )
     }
 
     /// Converts the definition to a policy. Fails if `apply-to` is unknown.
@@ -120,7 +124,11 @@ impl AmqpAgent {
         self.require(Action::Alter, Resource::CLUSTER)?;
         let policy = definition.to_policy()?;
         let subject = definition.audit_subject(&policy);
-        match self.queue_manager.change_topology(TopologyRequest::SetOperatorPolicy(policy)).await {
+        match self
+            .queue_manager
+            .change_topology(TopologyRequest::SetOperatorPolicy(policy))
+            .await
+        {
             Ok(false) => Ok(false),
             outcome => self.audit("SetOperatorPolicy", &subject, outcome),
         }
@@ -136,9 +144,11 @@ impl AmqpAgent {
             .await
         {
             Ok(false) => Err(not_found("operator policy", name)),
-            outcome => {
-                self.audit("DeleteOperatorPolicy", &policy_name.to_string(), outcome.map(drop))
-            }
+            outcome => self.audit(
+                "DeleteOperatorPolicy",
+                &policy_name.to_string(),
+                outcome.map(drop),
+            ),
         }
     }
 

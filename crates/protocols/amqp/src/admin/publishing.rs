@@ -33,8 +33,17 @@ impl AmqpAgent {
     /// Publishes a persistent message, and returns once its queues have stored it. Fails if no queue is bound for it.
     #[env::boxed]
     pub async fn publish(&self, message: &AmqpMessage) -> Result<()> {
-        let AmqpMessage { vhost, exchange, key, headers, body } = message;
-        let fits_short_string = headers.keys().chain([exchange, key]).all(|name| name.len() < 256);
+        let AmqpMessage {
+            vhost,
+            exchange,
+            key,
+            headers,
+            body,
+        } = message;
+        let fits_short_string = headers
+            .keys()
+            .chain([exchange, key])
+            .all(|name| name.len() < 256);
         Kind::Invalid.ensure(fits_short_string, "A name or a key has at most 255 bytes.")?;
         let mut table = TableBuilder::default();
         for (name, value) in headers {
@@ -43,13 +52,25 @@ impl AmqpAgent {
 
         let headers = (!headers.is_empty()).then(|| table.table());
         // Delivery mode 2 means persistent.
-        let properties =
-            Properties { headers, delivery_mode: Some(2), ..Properties::default() }.encode().into();
-        let message =
-            Message { exchange, key, properties, body: body.as_bytes(), ..Message::default() };
+        let properties = Properties {
+            headers,
+            delivery_mode: Some(2),
+            ..Properties::default()
+        }
+        .encode()
+        .into();
+        let message = Message {
+            exchange,
+            key,
+            properties,
+            body: body.as_bytes(),
+            ..Message::default()
+        };
         let is_routed = self.publish_and_confirm(vhost, &message).await?;
-        Kind::NotFound
-            .ensure(is_routed, "No queue is bound for this message; 'walser route' says why.")
+        Kind::NotFound.ensure(
+            is_routed,
+            "No queue is bound for this message; 'walser route' says why.",
+        )
     }
 
     /// Publishes an operator's message to a virtual host, and waits until it is stored. Returns whether it was routed to any queue. Fails if a queue rejects it.

@@ -77,7 +77,9 @@ impl AdminRequest for AmqpRequest {
             }
             AmqpRequest::Bindings(vhost) => encode_response(&agent.list_bindings(vhost.as_deref())),
             AmqpRequest::Queues(vhost, prefix, after, count) => encode_response(
-                &agent.list_queues(vhost.as_deref(), &prefix, (&after.0, &after.1), count).await,
+                &agent
+                    .list_queues(vhost.as_deref(), &prefix, (&after.0, &after.1), count)
+                    .await,
             ),
             AmqpRequest::Queue(vhost, name) => {
                 encode_response(&agent.describe_queue(&vhost, &name).await)
@@ -87,7 +89,11 @@ impl AdminRequest for AmqpRequest {
             }
             AmqpRequest::DeclareQueue(queue) => encode_response(&agent.declare_queue(&queue).await),
             AmqpRequest::SetBinding(binding, is_bind) => {
-                let change = if is_bind { BindingChange::Bind } else { BindingChange::Unbind };
+                let change = if is_bind {
+                    BindingChange::Bind
+                } else {
+                    BindingChange::Unbind
+                };
                 encode_response(&agent.set_binding(&binding, change).await)
             }
             AmqpRequest::Purge(vhost, name) => {
@@ -117,9 +123,11 @@ impl AdminRequest for AmqpRequest {
                 encode_response(&agent.delete_policy(&vhost, &name).await)
             }
             AmqpRequest::Publish(message) => encode_response(&agent.publish(&message).await),
-            AmqpRequest::Consume(vhost, exchange, name) => {
-                encode_response(&agent.start_cli_consumer(&vhost, exchange.as_deref(), &name).await)
-            }
+            AmqpRequest::Consume(vhost, exchange, name) => encode_response(
+                &agent
+                    .start_cli_consumer(&vhost, exchange.as_deref(), &name)
+                    .await,
+            ),
             AmqpRequest::TopicsOfDeadLetters => {
                 encode_response(&Ok(agent.all_dead_letter_topics()))
             }

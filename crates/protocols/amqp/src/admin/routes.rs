@@ -95,25 +95,36 @@ async fn hosts(call: Call, (): ()) -> Result<Json<All<VirtualHost>>> {
         items: amqp_agent(&call)
             .list_vhosts()
             .iter()
-            .map(|name| VirtualHost { name: name.to_string() })
+            .map(|name| VirtualHost {
+                name: name.to_string(),
+            })
             .collect(),
     }))
 }
 
 async fn add_host(call: Call, Json(vhost): Json<VirtualHost>) -> Result<Json<AmqpChange>> {
-    Ok(change_response(amqp_agent(&call).add_vhost(&vhost.name).await?))
+    Ok(change_response(
+        amqp_agent(&call).add_vhost(&vhost.name).await?,
+    ))
 }
 
 async fn delete_host(call: Call, (): ()) -> Result<()> {
-    Ok(amqp_agent(&call).delete_vhost(call.path_param("vhost")).await.map(drop)?)
+    Ok(amqp_agent(&call)
+        .delete_vhost(call.path_param("vhost"))
+        .await
+        .map(drop)?)
 }
 
 async fn exchanges(call: Call, (): ()) -> Result<Json<All<ExchangeDefinition>>> {
-    Ok(Json(All { items: amqp_agent(&call).list_exchanges(Some(call.path_param("vhost")))? }))
+    Ok(Json(All {
+        items: amqp_agent(&call).list_exchanges(Some(call.path_param("vhost")))?,
+    }))
 }
 
 async fn bindings(call: Call, (): ()) -> Result<Json<All<BindingDefinition>>> {
-    Ok(Json(All { items: amqp_agent(&call).list_bindings(Some(call.path_param("vhost")))? }))
+    Ok(Json(All {
+        items: amqp_agent(&call).list_bindings(Some(call.path_param("vhost")))?,
+    }))
 }
 
 /// Lists one page of a virtual host's queues. The cursor is the name of the last one, if more follow.
@@ -125,12 +136,20 @@ async fn queues(call: Call, Query(query): Query<Queues>) -> Result<Json<AmqpQueu
     }
 
     let mut items = amqp_agent(&call)
-        .list_queues(Some(vhost), &query.prefix, (vhost, &query.cursor), count + 1)
+        .list_queues(
+            Some(vhost),
+            &query.prefix,
+            (vhost, &query.cursor),
+            count + 1,
+        )
         .await?;
     let has_more = items.len() > count;
     items.truncate(count);
-    let cursor =
-        if has_more { items.last().map(|queue| queue.definition.name.clone()) } else { None };
+    let cursor = if has_more {
+        items.last().map(|queue| queue.definition.name.clone())
+    } else {
+        None
+    };
     Ok(Json(AmqpQueues { cursor, items }))
 }
 
@@ -151,22 +170,34 @@ async fn activity(call: Call, (): ()) -> Result<Json<super::activity::Activity>>
 }
 
 async fn declare_queue(call: Call, Json(queue): Json<QueueDefinition>) -> Result<Json<AmqpChange>> {
-    Ok(change_response(amqp_agent(&call).declare_queue(&queue).await?))
+    Ok(change_response(
+        amqp_agent(&call).declare_queue(&queue).await?,
+    ))
 }
 
 async fn declare_exchange(
     call: Call,
     Json(exchange): Json<ExchangeDefinition>,
 ) -> Result<Json<AmqpChange>> {
-    Ok(change_response(amqp_agent(&call).declare_exchange(&exchange).await?))
+    Ok(change_response(
+        amqp_agent(&call).declare_exchange(&exchange).await?,
+    ))
 }
 
 async fn bind(call: Call, Json(binding): Json<BindingDefinition>) -> Result<Json<AmqpChange>> {
-    Ok(change_response(amqp_agent(&call).set_binding(&binding, BindingChange::Bind).await?))
+    Ok(change_response(
+        amqp_agent(&call)
+            .set_binding(&binding, BindingChange::Bind)
+            .await?,
+    ))
 }
 
 async fn unbind(call: Call, Json(binding): Json<BindingDefinition>) -> Result<Json<AmqpChange>> {
-    Ok(change_response(amqp_agent(&call).set_binding(&binding, BindingChange::Unbind).await?))
+    Ok(change_response(
+        amqp_agent(&call)
+            .set_binding(&binding, BindingChange::Unbind)
+            .await?,
+    ))
 }
 
 async fn purge(call: Call, (): ()) -> Result<Json<AmqpDropped>> {
@@ -196,13 +227,19 @@ async fn publish(call: Call, Json(message): Json<super::publishing::AmqpMessage>
 }
 
 async fn policies(call: Call, (): ()) -> Result<Json<All<PolicyDefinition>>> {
-    Ok(Json(All { items: amqp_agent(&call).list_policies(Some(call.path_param("vhost")))? }))
+    Ok(Json(All {
+        items: amqp_agent(&call).list_policies(Some(call.path_param("vhost")))?,
+    }))
 }
 
 async fn set_policy(call: Call, Json(policy): Json<PolicyDefinition>) -> Result<Json<AmqpChange>> {
-    Ok(change_response(amqp_agent(&call).set_policy(&policy).await?))
+    Ok(change_response(
+        amqp_agent(&call).set_policy(&policy).await?,
+    ))
 }
 
 async fn delete_policy(call: Call, (): ()) -> Result<()> {
-    Ok(amqp_agent(&call).delete_policy(call.path_param("vhost"), call.path_param("policy")).await?)
+    Ok(amqp_agent(&call)
+        .delete_policy(call.path_param("vhost"), call.path_param("policy"))
+        .await?)
 }

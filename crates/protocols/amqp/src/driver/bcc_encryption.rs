@@ -25,7 +25,11 @@ impl QueueManager {
             self.generated_bcc_secret
                 .get_or_init(|| Secret::new([random.id(), random.id()].concat()))
         };
-        let secret = topology.parameters().bcc_secrets().first().unwrap_or_else(new_secret);
+        let secret = topology
+            .parameters()
+            .bcc_secrets()
+            .first()
+            .unwrap_or_else(new_secret);
         let salt: [u8; SALT_BYTES] = random.id();
         secret
             .seal(ENCRYPTION_PURPOSE, &[&salt, keys].concat())
@@ -35,7 +39,13 @@ impl QueueManager {
     /// Stores the secret for `BCC` routing keys in the cluster's metadata, if this node has generated one that is not there yet. Other nodes need it to decrypt those keys.
     pub(crate) async fn register_bcc_secret(&self) -> Result<()> {
         if let Some(secret) = self.generated_bcc_secret.get()
-            && !self.node().image().topology().parameters().bcc_secrets().contains(secret)
+            && !self
+                .node()
+                .image()
+                .topology()
+                .parameters()
+                .bcc_secrets()
+                .contains(secret)
         {
             let request = TopologyRequest::SetParameter(Parameter::BccSecret(secret.clone()));
             Box::pin(self.change_topology(request)).await?;

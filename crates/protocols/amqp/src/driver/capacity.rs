@@ -57,10 +57,15 @@ impl Drop for CapacityReservation {
         }
         let queue_manager = self.queue_manager.clone();
         let queue = self.queue.clone();
-        let release = ReleaseCapacity { topic: queue.topic, token: self.token };
+        let release = ReleaseCapacity {
+            topic: queue.topic,
+            token: self.token,
+        };
         self.queue_manager.internal_client.spawn(async move {
             // A failure can be ignored, because a reservation also ends with the validity of its request.
-            let _ = queue_manager.call_partition_leader(&queue, 0, &release, CALL_TIME_MAX).await;
+            let _ = queue_manager
+                .call_partition_leader(&queue, 0, &release, CALL_TIME_MAX)
+                .await;
         });
     }
 }
@@ -72,7 +77,10 @@ pub(crate) fn rejects_at_limit(queue: &Queue) -> bool {
 
 /// Whether a queue with these message counts would reject even the smallest message.
 pub(crate) fn is_full(queue: &Queue, depth: &Depth) -> bool {
-    let size_with_one_more = QueueSize { messages: depth.ready + 1, bytes: depth.bytes + 1 };
+    let size_with_one_more = QueueSize {
+        messages: depth.ready + 1,
+        bytes: depth.bytes + 1,
+    };
     rejects_at_limit(queue) && !size_with_one_more.is_within_limits(&queue.arguments)
 }
 
@@ -92,9 +100,14 @@ impl QueueManager {
             token,
             message_fits: Vec::new(),
         };
-        let request = ReserveCapacity { topic: queue.topic, token, sizes };
-        reservation.message_fits =
-            self.call_partition_leader(queue, 0, &request, CALL_TIME_MAX).await?;
+        let request = ReserveCapacity {
+            topic: queue.topic,
+            token,
+            sizes,
+        };
+        reservation.message_fits = self
+            .call_partition_leader(queue, 0, &request, CALL_TIME_MAX)
+            .await?;
         Ok(reservation)
     }
 
@@ -106,12 +119,22 @@ impl QueueManager {
         request: ReserveCapacity,
         validity: Validity,
     ) -> Result<Vec<bool>> {
-        let ReserveCapacity { topic, token, sizes } = request;
+        let ReserveCapacity {
+            topic,
+            token,
+            sizes,
+        } = request;
         self.leader_partition(topic, 0)?;
         let queue = self.node().image().topology().queue_of(topic).cloned();
         let queue = queue.ok_or_else(|| unavailable("the leader does not know the queue"))?;
 
-        let reservations = self.capacity_reservations.0.lock().entry(topic).or_default().clone();
+        let reservations = self
+            .capacity_reservations
+            .0
+            .lock()
+            .entry(topic)
+            .or_default()
+            .clone();
         let deadline = Deadline::after(RELEASE_TIMEOUT);
         let reserve = async {
             let _counting = reservations.count_lock.lock().await;
@@ -128,12 +151,22 @@ impl QueueManager {
                     .borrow()
                     .values()
                     .fold(QueueSize::default(), |sum, (size, _)| sum.plus(*size));
-                let depth =
-                    self.sum_depth(&queue, QueueRequest::CountAll { for_deletion: false }).await?;
+                let depth = self
+                    .sum_depth(
+                        &queue,
+                        QueueRequest::CountAll {
+                            for_deletion: false,
+                        },
+                    )
+                    .await?;
 
-                let stored_size = QueueSize { messages: depth.ready, bytes: depth.bytes };
-                let (fits, size) =
-                    stored_size.plus(reserved_size).fit_messages(&queue.arguments, &sizes);
+                let stored_size = QueueSize {
+                    messages: depth.ready,
+                    bytes: depth.bytes,
+                };
+                let (fits, size) = stored_size
+                    .plus(reserved_size)
+                    .fit_messages(&queue.arguments, &sizes);
                 let is_independent_of_reservations =
                     stored_size.fit_messages(&queue.arguments, &sizes).0 == fits;
                 if is_independent_of_reservations
@@ -162,7 +195,9 @@ impl QueueManager {
         &ReleaseCapacity { topic, token }: &ReleaseCapacity,
     ) {
         if let Some(reservations) = self.capacity_reservations.0.lock().get(&topic) {
-            reservations.by_token.send_if_modified(|by_token| by_token.remove(&token).is_some());
+            reservations
+                .by_token
+                .send_if_modified(|by_token| by_token.remove(&token).is_some());
         }
         self.remove_unused_reservations(topic);
     }

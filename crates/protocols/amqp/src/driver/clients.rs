@@ -87,7 +87,12 @@ impl HandshakeInfo {
 
 impl Client {
     pub(crate) fn new(vhost: Arc<str>, connection_number: Option<u64>) -> Client {
-        Client { vhost, connection_number, handshake: OnceLock::new(), channels: Mutex::default() }
+        Client {
+            vhost,
+            connection_number,
+            handshake: OnceLock::new(),
+            channels: Mutex::default(),
+        }
     }
 
     pub(crate) fn add_channel(&self, probe: Weak<dyn ChannelProbe>) {
@@ -103,13 +108,18 @@ impl Client {
 
     /// Returns how much this connection counts against a limit: 1 for a connection limit that applies to it, or the number of its open channels for a channel limit. It counts nothing before its handshake is complete.
     pub(crate) fn limit_usage(&self, limit: &Limit) -> usize {
-        let Some(HandshakeInfo { user, .. }) = self.handshake.get() else { return 0 };
+        let Some(HandshakeInfo { user, .. }) = self.handshake.get() else {
+            return 0;
+        };
         match limit {
             Limit::HostConnections(vhost) => usize::from(*vhost == self.vhost),
             Limit::UserConnections(name) => usize::from(name == user),
-            Limit::UserChannels(name) if name == user => {
-                self.channels.lock().iter().filter(|channel| channel.strong_count() > 0).count()
-            }
+            Limit::UserChannels(name) if name == user => self
+                .channels
+                .lock()
+                .iter()
+                .filter(|channel| channel.strong_count() > 0)
+                .count(),
             Limit::UserChannels(_) | Limit::HostQueues(_) => 0,
         }
     }

@@ -132,8 +132,9 @@ pub(crate) async fn publish_dead_letters(
                 .replicas
                 .read_entries(&partition, dead_letter.offset, Isolation::Committed)
                 .await;
-            let Some(fetched) =
-                fetched.ok().filter(|fetched| fetched.offsets.contains(&dead_letter.offset))
+            let Some(fetched) = fetched
+                .ok()
+                .filter(|fetched| fetched.offsets.contains(&dead_letter.offset))
             else {
                 break;
             };
@@ -145,7 +146,10 @@ pub(crate) async fn publish_dead_letters(
             ("__dlq.errors.topic", partition.id().topic.to_string()),
             ("__dlq.errors.partition", partition.id().index.to_string()),
             ("__dlq.errors.offset", dead_letter.offset.to_string()),
-            ("__dlq.errors.delivery.count", dead_letter.delivery_count.to_string()),
+            (
+                "__dlq.errors.delivery.count",
+                dead_letter.delivery_count.to_string(),
+            ),
             ("__dlq.errors.message", dead_letter.cause.name().to_owned()),
         ];
 
@@ -160,8 +164,11 @@ pub(crate) async fn publish_dead_letters(
                 entry.offset.0,
                 entry.timestamp.0,
             );
-            let origin_headers =
-                [&origin_headers[..], &[(ORIGINAL_ID_HEADER, message_id.into_owned())]].concat();
+            let origin_headers = [
+                &origin_headers[..],
+                &[(ORIGINAL_ID_HEADER, message_id.into_owned())],
+            ]
+            .concat();
             route_dead_letter(
                 &queue_manager,
                 &mut publish_batch,
@@ -178,7 +185,10 @@ pub(crate) async fn publish_dead_letters(
     }
 
     drop(window);
-    if extend_deny_acls_to_targets(&queue_manager, &queue, &publish_batch).await.is_err() {
+    if extend_deny_acls_to_targets(&queue_manager, &queue, &publish_batch)
+        .await
+        .is_err()
+    {
         return DeadLetterAttempt {
             to_retry: dead_letters,
             has_failed: true,
@@ -194,19 +204,30 @@ pub(crate) async fn publish_dead_letters(
         .image()
         .topology()
         .retained_dead_letters_end(queue.topic, partition.id().index);
-    let StoreResult { missed: mut all_missed_copies, error, .. } =
-        publish_batch.store(queue_manager.clone()).await.check_for_recoveries(&queue_manager);
+    let StoreResult {
+        missed: mut all_missed_copies,
+        error,
+        ..
+    } = publish_batch
+        .store(queue_manager.clone())
+        .await
+        .check_for_recoveries(&queue_manager);
     all_missed_copies.sort_unstable_by_key(|copy| copy.record_index);
 
     let has_exchange = queue.arguments.dead_letter_exchange.is_some();
     let is_at_least_once = queue.arguments.is_at_least_once();
     let needs_binding =
         |outcome: &DeadLetterOutcome| *outcome == DeadLetterOutcome::Unroutable && is_at_least_once;
-    let has_failed = all_missed_copies.iter().any(|copy| copy.cause != MissCause::Rejected)
+    let has_failed = all_missed_copies
+        .iter()
+        .any(|copy| copy.cause != MissCause::Rejected)
         || outcomes.is_empty()
         || (!is_last_attempt && outcomes.iter().any(needs_binding));
-    let mut attempt =
-        DeadLetterAttempt { has_failed, is_last_attempt, ..DeadLetterAttempt::default() };
+    let mut attempt = DeadLetterAttempt {
+        has_failed,
+        is_last_attempt,
+        ..DeadLetterAttempt::default()
+    };
     for (mut dead_letter, outcome) in dead_letters.into_iter().zip(outcomes) {
         let awaits_binding = needs_binding(&outcome);
         let is_retained = outcome == DeadLetterOutcome::Unroutable
@@ -229,13 +250,17 @@ pub(crate) async fn publish_dead_letters(
             }
             _ if awaits_binding => &[],
             _ => {
-                dead_letter.cause.count_dropped(&partition, dead_letter.offset);
+                dead_letter
+                    .cause
+                    .count_dropped(&partition, dead_letter.offset);
                 &[]
             }
         };
         dead_letter.missing_queues = missed_copies.iter().map(|copy| copy.queue_id).collect();
         let is_rejected = !missed_copies.is_empty()
-            && missed_copies.iter().all(|copy| copy.cause == MissCause::Rejected);
+            && missed_copies
+                .iter()
+                .all(|copy| copy.cause == MissCause::Rejected);
         let is_guaranteed = is_at_least_once || dead_letter.offset.0 < retained_end;
         attempt.has_undeliverable |= awaits_binding || (is_rejected && is_guaranteed);
 
@@ -280,7 +305,10 @@ async fn extend_deny_acls_to_targets(
         queue_topic_name(&queue.declaration.name.host, &queue.declaration.name.local)
     };
     for target in publish_batch.new_dead_letter_targets.values() {
-        queue_manager.node().protect_copies(&topic(source), &topic(target)).await?;
+        queue_manager
+            .node()
+            .protect_copies(&topic(source), &topic(target))
+            .await?;
     }
     Ok(())
 }
@@ -296,7 +324,11 @@ pub(crate) async fn dead_letter_overflow(
 
     while let Some((queue, bytes)) = rejected.next() {
         // The record was never stored in the full queue, so it has no offset.
-        let entry = Entry { offset: Offset::ZERO, timestamp, bytes };
+        let entry = Entry {
+            offset: Offset::ZERO,
+            timestamp,
+            bytes,
+        };
         let outcome = route_dead_letter(
             queue_manager,
             &mut publish_batch,
@@ -314,7 +346,10 @@ pub(crate) async fn dead_letter_overflow(
         let is_last_of_queue = rejected.peek().is_none_or(|(next, _)| next.id != queue.id);
         if is_last_of_queue || publish_batch.memory_bytes() >= PACKED_BYTES_MAX {
             let complete_batch = std::mem::take(&mut publish_batch);
-            if extend_deny_acls_to_targets(queue_manager, &queue, &complete_batch).await.is_ok() {
+            if extend_deny_acls_to_targets(queue_manager, &queue, &complete_batch)
+                .await
+                .is_ok()
+            {
                 complete_batch.store(queue_manager.clone()).await;
             } else {
                 DropReason::record_rejected_by_full_queue(
@@ -353,15 +388,22 @@ fn route_dead_letter(
     let original = Message::from_record(&entry.record(), entry.timestamp, &queue_name.local);
     let broker_death_count = next_broker_death_count(&original, queue, cause);
     let headers = dead_letter_headers(&original, queue, cause, now);
-    let key = queue.arguments.dead_letter_key.as_deref().unwrap_or(original.key);
+    let key = queue
+        .arguments
+        .dead_letter_key
+        .as_deref()
+        .unwrap_or(original.key);
     let properties = Properties {
         headers: Some(headers.table()),
         expiration: None,
         ..original.parsed_properties()
     };
     // The `BCC` routing keys are stored encrypted. A dead-letter routing key of the queue replaces them too.
-    let encrypted_bcc =
-        if queue.arguments.dead_letter_key.is_none() { original.encrypted_bcc } else { None };
+    let encrypted_bcc = if queue.arguments.dead_letter_key.is_none() {
+        original.encrypted_bcc
+    } else {
+        None
+    };
     let decrypted_bcc = encrypted_bcc
         .map(|encrypted| super::bcc_encryption::decrypt_bcc_keys(image.topology(), encrypted));
     let bcc_properties = decrypted_bcc
@@ -371,7 +413,11 @@ fn route_dead_letter(
 
     // A Kafka producer can put any routing keys into a record. If they are invalid, only the main key is used.
     let keys = Some(
-        [&routing_keys(key, &properties)[..], &routing_keys(key, &bcc_properties)[1..]].concat(),
+        [
+            &routing_keys(key, &properties)[..],
+            &routing_keys(key, &bcc_properties)[1..],
+        ]
+        .concat(),
     )
     .filter(|keys| validate_routing_keys(keys).is_ok())
     .unwrap_or_else(|| vec![key]);
@@ -399,11 +445,17 @@ fn route_dead_letter(
         return DeadLetterOutcome::Denied;
     }
 
-    let history = DeathHistory { headers: headers.table(), added_by_broker: broker_death_count };
+    let history = DeathHistory {
+        headers: headers.table(),
+        added_by_broker: broker_death_count,
+    };
     targets.retain(|target| !history.forms_cycle_with(&target.declaration.name.local));
     // A retry goes only to the queues that were missed. If those are gone, it goes to all that are bound now, and some may get a
     // duplicate.
-    if targets.iter().any(|target| missing_queues.contains(&target.id)) {
+    if targets
+        .iter()
+        .any(|target| missing_queues.contains(&target.id))
+    {
         targets.retain(|target| missing_queues.contains(&target.id));
     }
     if targets.is_empty() {
@@ -449,8 +501,10 @@ fn route_dead_letter(
         .new_dead_letter_targets
         .extend(new_targets.map(|&target| (target.id, target.clone())));
     let is_first_attempt = missing_queues.is_empty();
-    crate::metrics::DEAD_LETTERS
-        .fetch_add(is_first_attempt.into(), std::sync::atomic::Ordering::Relaxed);
+    crate::metrics::DEAD_LETTERS.fetch_add(
+        is_first_attempt.into(),
+        std::sync::atomic::Ordering::Relaxed,
+    );
     DeadLetterOutcome::Added(record_index)
 }
 
@@ -468,8 +522,11 @@ fn returns_to_earlier_queue<'a>(
         return false;
     }
 
-    let inherited_acl_sources =
-        image.policy().acls().copy_sources().sources_of(&queue_topic_name(&name.host, &name.local));
+    let inherited_acl_sources = image
+        .policy()
+        .acls()
+        .copy_sources()
+        .sources_of(&queue_topic_name(&name.host, &name.local));
     visited_queues.all(|earlier_queue| {
         *earlier_queue == *name.local
             || inherited_acl_sources.contains(&*queue_topic_name(&name.host, earlier_queue))
@@ -482,7 +539,13 @@ fn x_death_entries(headers: Table<'_>) -> impl Iterator<Item = Table<'_>> {
         .get("x-death")
         .into_iter()
         .flat_map(Value::items)
-        .filter_map(|item| if let Value::Table(entry) = item { Some(entry) } else { None })
+        .filter_map(|item| {
+            if let Value::Table(entry) = item {
+                Some(entry)
+            } else {
+                None
+            }
+        })
 }
 
 /// Whether an entry of `x-death` is for this queue and this cause.
@@ -494,8 +557,13 @@ fn matches_death(death: &Table<'_>, queue: &Queue, cause: DeadLetterCause) -> bo
 /// Returns how many entries of `x-death` the broker has added, once `queue` has dead-lettered the message. A repeated death adds no entry.
 fn next_broker_death_count(message: &Message<'_>, queue: &Queue, cause: DeadLetterCause) -> usize {
     let headers = message.parsed_properties().headers.unwrap_or_default();
-    let history = DeathHistory { headers, added_by_broker: message.broker_death_count };
-    let is_repeated = history.broker_entries().any(|death| matches_death(&death, queue, cause));
+    let history = DeathHistory {
+        headers,
+        added_by_broker: message.broker_death_count,
+    };
+    let is_repeated = history
+        .broker_entries()
+        .any(|death| matches_death(&death, queue, cause));
     if is_repeated {
         message.broker_death_count
     } else {
@@ -542,8 +610,11 @@ fn dead_letter_headers(
     let mut key_list = TableBuilder::default();
     let mut x_death = TableBuilder::default();
     if let Some(earlier_death) = x_death_entries(old_headers).find(is_same_death) {
-        let count =
-            earlier_death.get("count").and_then(Value::as_integer).unwrap_or(0).saturating_add(1);
+        let count = earlier_death
+            .get("count")
+            .and_then(Value::as_integer)
+            .unwrap_or(0)
+            .saturating_add(1);
         death = earlier_death
             .filter(|(field, _)| *field != b"count")
             .chain([(&b"count"[..], Value::long(count))])
@@ -557,7 +628,9 @@ fn dead_letter_headers(
             .put("reason", reason)
             .put("queue", queue_name)
             .put("time", Value::Time((now.0 / 1_000).unsigned_abs()));
-        death.put("exchange", Value::text(message.exchange)).put("routing-keys", key_list.array());
+        death
+            .put("exchange", Value::text(message.exchange))
+            .put("routing-keys", key_list.array());
         if let Some(expiration) = properties.expiration {
             death.put("original-expiration", Value::Text(expiration));
         }
@@ -575,12 +648,15 @@ fn dead_letter_headers(
             || (header == b"CC" && queue.arguments.dead_letter_key.is_some())
     };
 
-    let mut headers: TableBuilder =
-        old_headers.filter(|(header, _)| !is_replaced(header)).collect();
+    let mut headers: TableBuilder = old_headers
+        .filter(|(header, _)| !is_replaced(header))
+        .collect();
     headers.put("x-death", x_death.array());
-    for (field, value) in
-        [("exchange", Value::text(message.exchange)), ("queue", queue_name), ("reason", reason)]
-    {
+    for (field, value) in [
+        ("exchange", Value::text(message.exchange)),
+        ("queue", queue_name),
+        ("reason", reason),
+    ] {
         let first_death_header = format!("x-first-death-{field}");
         if old_headers.get(&first_death_header).is_none() {
             headers.put(first_death_header, value);

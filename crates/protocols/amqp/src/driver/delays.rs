@@ -50,10 +50,15 @@ impl<'a> Delay<'a> {
         };
 
         let is_delayed = |queue: &mut &Arc<Queue>| {
-            undelayed_queues.binary_search_by_key(&queue.topic, |queue| queue.topic).is_err()
+            undelayed_queues
+                .binary_search_by_key(&queue.topic, |queue| queue.topic)
+                .is_err()
         };
-        Some(Delay { ms, queues: queues.extract_if(.., is_delayed).collect() })
-            .filter(|delay| !delay.queues.is_empty())
+        Some(Delay {
+            ms,
+            queues: queues.extract_if(.., is_delayed).collect(),
+        })
+        .filter(|delay| !delay.queues.is_empty())
     }
 
     /// Adds the delayed form of a message to a publish batch, and returns its record index there. Its `x-delay` header is negated, so that nothing delays it again.
@@ -65,19 +70,39 @@ impl<'a> Delay<'a> {
         extra_headers: &[(&str, String)],
     ) -> i32 {
         // Spring reads the header as a 32-bit integer, whose field type is `I`. `l` has 64 bits.
-        let negated_delay =
-            Value::Integer(-self.ms, if i32::try_from(self.ms).is_ok() { b'I' } else { b'l' });
+        let negated_delay = Value::Integer(
+            -self.ms,
+            if i32::try_from(self.ms).is_ok() {
+                b'I'
+            } else {
+                b'l'
+            },
+        );
         let old_properties = message.parsed_properties();
         let headers = old_properties.headers.into_iter().flatten();
         let headers: TableBuilder = headers
             .map(|(name, value)| {
-                (name, if name == DELAY_HEADER.as_bytes() { negated_delay } else { value })
+                (
+                    name,
+                    if name == DELAY_HEADER.as_bytes() {
+                        negated_delay
+                    } else {
+                        value
+                    },
+                )
             })
             .collect();
-        let properties = Properties { headers: Some(headers.table()), ..old_properties };
+        let properties = Properties {
+            headers: Some(headers.table()),
+            ..old_properties
+        };
         let due_ms = Some(now.plus_ms(self.ms).0);
         publish_batch.push_message(
-            &Message { properties: properties.encode().into(), due_ms, ..message.clone() },
+            &Message {
+                properties: properties.encode().into(),
+                due_ms,
+                ..message.clone()
+            },
             now,
             &properties,
             extra_headers,

@@ -161,7 +161,10 @@ async fn read_committed(
     stall: &mut Option<PartitionReadError>,
 ) -> Result<RecordWindow> {
     let replicas = &queue_manager.internal_client.replicas;
-    match replicas.try_read_entries(partition, from, broker::read::Isolation::Committed).await {
+    match replicas
+        .try_read_entries(partition, from, broker::read::Isolation::Committed)
+        .await
+    {
         Err(error)
             if error.is_waiting_for_bucket()
                 || matches!(error, PartitionReadError::LostInBucket(_)) =>
@@ -192,11 +195,17 @@ pub(crate) async fn run_dispatcher(
     mut requests: mpsc::UnboundedReceiver<DispatcherMessage>,
 ) {
     let topic_name = partition.id().topic.clone();
-    let outcome =
-        match Box::pin(Dispatcher::open(queue_manager.clone(), queue, partition, summary)).await {
-            Ok(mut dispatcher) => dispatcher.serve(key, &mut requests).await,
-            Err(error) => Err(error),
-        };
+    let outcome = match Box::pin(Dispatcher::open(
+        queue_manager.clone(),
+        queue,
+        partition,
+        summary,
+    ))
+    .await
+    {
+        Ok(mut dispatcher) => dispatcher.serve(key, &mut requests).await,
+        Err(error) => Err(error),
+    };
     if let Err(error) = outcome {
         if !error.is(Kind::Unavailable) {
             tracing::warn!(
@@ -260,7 +269,11 @@ impl Dispatcher {
             gap_check_end: Offset::ZERO,
             consumers: ConsumerSet::default(),
             dispatched_end: Offset::MAX,
-            dispatch_starts_at: if may_be_claimed { now + CLAIM_WAIT } else { now },
+            dispatch_starts_at: if may_be_claimed {
+                now + CLAIM_WAIT
+            } else {
+                now
+            },
             postponed_requests: Vec::new(),
             dead_letter_holder: "dead".into(),
             dead_letters: PendingDeadLetters::default(),
@@ -327,12 +340,14 @@ impl Dispatcher {
             let now = self.queue_manager.now();
             let can_dispatch = self.can_dispatch(now);
             if can_dispatch {
-                self.earlier_dead_letters_end =
-                    self.earlier_dead_letters_end.min(self.partition.high_watermark());
+                self.earlier_dead_letters_end = self
+                    .earlier_dead_letters_end
+                    .min(self.partition.high_watermark());
                 self.store_retained_dead_letters_end(now);
             }
             if self.queue.arguments.has_single_consumer {
-                self.consumers.choose_single_active(self.queue.arguments.kind);
+                self.consumers
+                    .choose_single_active(self.queue.arguments.kind);
             }
             let is_pass_complete = can_dispatch && self.dispatch().await?;
 
@@ -346,7 +361,11 @@ impl Dispatcher {
             }
 
             // Publishers wait for some of these responses, and must not wait for tiered storage that fails or hangs.
-            stalled_at = if self.read_stall.is_some() { stalled_at.or(Some(now)) } else { None };
+            stalled_at = if self.read_stall.is_some() {
+                stalled_at.or(Some(now))
+            } else {
+                None
+            };
             if is_pass_complete || stalled_at.is_some_and(|since| now >= since + READ_STALL_TIMEOUT)
             {
                 self.handle_postponed_requests();
@@ -360,7 +379,11 @@ impl Dispatcher {
             if is_pass_complete && now >= self.next_tick_at && self.tick(now) {
                 let [(_, high_watermark)] = &seen_high_watermark;
                 let summary = self.idle_summary(*high_watermark);
-                if self.queue_manager.dispatchers.mark_idle(key, summary, || requests.is_empty()) {
+                if self
+                    .queue_manager
+                    .dispatchers
+                    .mark_idle(key, summary, || requests.is_empty())
+                {
                     return Ok(());
                 }
             }
@@ -438,11 +461,18 @@ impl Dispatcher {
     /// Reloads the queue's definition from the metadata, and reacts to changes of its arguments. Fails if the queue is deleted, or if its partition has a new leader.
     fn refresh_metadata(&mut self) -> Result<()> {
         let image = self.queue_manager.node().image();
-        let queue =
-            image.topology().queue_of(self.queue.topic).filter(|queue| queue.id == self.queue.id);
-        let queue = queue.ok_or_else(|| unavailable("the queue was deleted"))?.clone();
+        let queue = image
+            .topology()
+            .queue_of(self.queue.topic)
+            .filter(|queue| queue.id == self.queue.id);
+        let queue = queue
+            .ok_or_else(|| unavailable("the queue was deleted"))?
+            .clone();
 
-        image.topology().earlier_ttls(queue.topic).clone_into(&mut self.earlier_ttls);
+        image
+            .topology()
+            .earlier_ttls(queue.topic)
+            .clone_into(&mut self.earlier_ttls);
         let old_queue = std::mem::replace(&mut self.queue, queue);
         if !Arc::ptr_eq(&old_queue, &self.queue) && old_queue.arguments != self.queue.arguments {
             self.apply_changed_arguments(&old_queue.arguments);
@@ -473,17 +503,25 @@ impl Dispatcher {
 
         self.next_retained_end_check_at = now + TICK_INTERVAL;
         let image = self.queue_manager.node().image();
-        let Some(provisional) = image.topology().provisional_dead_letters_end(topic, partition)
+        let Some(provisional) = image
+            .topology()
+            .provisional_dead_letters_end(topic, partition)
         else {
             return;
         };
 
         // The metadata names a new leader before the partition does, and that leader may have confirmed further messages.
-        let partition_state =
-            image.topic_by_id(topic).and_then(|topic_image| topic_image.partition(partition));
+        let partition_state = image
+            .topic_by_id(topic)
+            .and_then(|topic_image| topic_image.partition(partition));
         if partition_state.is_some_and(|state| state.leader_epoch == self.leader_epoch) {
             let end = self.partition.high_watermark().0;
-            let request = TopologyRequest::RetainDeadLetters { topic, partition, provisional, end };
+            let request = TopologyRequest::RetainDeadLetters {
+                topic,
+                partition,
+                provisional,
+                end,
+            };
             let queue_manager = self.queue_manager.clone();
             self.queue_manager
                 .internal_client
@@ -543,8 +581,9 @@ impl Dispatcher {
     fn max_sleep_time(&self, now: Duration) -> Duration {
         let until_expiry = match self.next_expiry_ms() {
             Some(expires_ms) => {
-                let left_ms =
-                    expires_ms.saturating_sub(self.queue_manager.internal_client.now_ms()).max(1);
+                let left_ms = expires_ms
+                    .saturating_sub(self.queue_manager.internal_client.now_ms())
+                    .max(1);
                 Duration::from_millis(left_ms.unsigned_abs())
             }
             None => Duration::MAX,
@@ -564,7 +603,10 @@ impl Dispatcher {
         } else {
             self.next_tick_at.min(self.deletion_time())
         };
-        wake_at.saturating_sub(now).min(until_expiry).min(Duration::from_secs(3_600))
+        wake_at
+            .saturating_sub(now)
+            .min(until_expiry)
+            .min(Duration::from_secs(3_600))
     }
 
     /// Does the periodic work: updates the rates, drops lost consumers and cached reads, retries dead letters, and trims the log.
@@ -582,7 +624,9 @@ impl Dispatcher {
             priority_level.read_window = RecordWindow::default();
             priority_level.cache_permit = None;
         }
-        self.consumers.iter_mut().for_each(|consumer| consumer.cached_read = None);
+        self.consumers
+            .iter_mut()
+            .for_each(|consumer| consumer.cached_read = None);
 
         if self.may_have_records_to_trim() {
             self.trimmed_version = self.progress_version();
@@ -605,7 +649,9 @@ impl Dispatcher {
         self.priority_levels
             .iter()
             .map(|priority_level| {
-                priority_level.progress.update(|progress| progress.start_offset())
+                priority_level
+                    .progress
+                    .update(|progress| progress.start_offset())
             })
             .min()
             .unwrap_or_default()
@@ -615,7 +661,11 @@ impl Dispatcher {
     fn progress_version(&self) -> u64 {
         self.priority_levels
             .iter()
-            .map(|priority_level| priority_level.progress.update(|progress| progress.version()))
+            .map(|priority_level| {
+                priority_level
+                    .progress
+                    .update(|progress| progress.version())
+            })
             .sum()
     }
 
@@ -653,7 +703,12 @@ impl Dispatcher {
     /// Applies the result of an attempt to publish dead letters. Marks the records as done whose dead letters are stored or dropped, and makes those ready again whose dead-letter exchange was removed (`orphaned`).
     fn apply_dead_letter_attempt(&mut self, mut attempt: DeadLetterAttempt) {
         self.dead_letters.apply_purge(&mut attempt);
-        for DeadLetter { priority_level, offset, .. } in attempt.orphaned.drain(..) {
+        for DeadLetter {
+            priority_level,
+            offset,
+            ..
+        } in attempt.orphaned.drain(..)
+        {
             let offsets = offset..offset.next();
             let holder = &self.dead_letter_holder;
             // `false`: this does not count as a failed delivery.
@@ -665,7 +720,12 @@ impl Dispatcher {
 
         // Of several failed attempts in a row, only the first is logged.
         let (finished, is_first_failure) = self.dead_letters.finish_attempt(attempt);
-        for DeadLetter { priority_level, offset, .. } in finished {
+        for DeadLetter {
+            priority_level,
+            offset,
+            ..
+        } in finished
+        {
             self.priority_levels[priority_level]
                 .progress
                 .update(|progress| progress.mark_done(offset..offset.next()));

@@ -60,10 +60,15 @@ impl Inspect for QueueInspector {
             let mut pending_counts = Vec::new();
 
             // The first live node reports the partitions that have no leader.
-            let first_live_node =
-                image.brokers().find(|broker| !broker.fenced).map(|broker| broker.id);
+            let first_live_node = image
+                .brokers()
+                .find(|broker| !broker.fenced)
+                .map(|broker| broker.id);
             // A stream queue has no backlog, because its consumers remove no message.
-            let queues = image.topology().queues().filter(|queue| !queue.arguments.is_stream());
+            let queues = image
+                .topology()
+                .queues()
+                .filter(|queue| !queue.arguments.is_stream());
             for (queue, topic) in
                 queues.filter_map(|queue| Some((queue, image.topic_by_id(queue.topic)?)))
             {
@@ -80,7 +85,10 @@ impl Inspect for QueueInspector {
                     )
                 }));
             }
-            stream::iter(pending_counts).buffer_unordered(CONCURRENT_COUNTS_MAX).collect().await
+            stream::iter(pending_counts)
+                .buffer_unordered(CONCURRENT_COUNTS_MAX)
+                .collect()
+                .await
         })
     }
 
@@ -149,7 +157,9 @@ impl Inspect for QueueInspector {
             .queue_of(pending.partition.topic_id())?
             .clone();
         Some(Box::new(move |record| {
-            queue.arguments.priority_level(DispatchInfo::from_record(record).priority)
+            queue
+                .arguments
+                .priority_level(DispatchInfo::from_record(record).priority)
                 == priority_level
         }))
     }
@@ -175,7 +185,10 @@ impl QueueInspector {
         let time_left = deadline.checked_sub(self.queue_manager.now())?;
         match timeout(
             time_left,
-            Box::pin(self.queue_manager.call_dispatcher(queue, partition_index, request)),
+            Box::pin(
+                self.queue_manager
+                    .call_dispatcher(queue, partition_index, request),
+            ),
         )
         .await?
         {
@@ -204,7 +217,9 @@ impl QueueInspector {
             .request_depth(
                 queue,
                 partition_index,
-                QueueRequest::Count { is_client_use: false },
+                QueueRequest::Count {
+                    is_client_use: false,
+                },
                 deadline.unwrap_or_default(),
             )
             .await;
@@ -229,15 +244,24 @@ impl QueueInspector {
     /// Returns the first offset of a partition that the queue has not finished with. It comes from the summary of an idle dispatcher, or else from the progress of each priority level.
     fn first_unfinished_offset(&self, queue: &Queue, partition: i32) -> Offset {
         if let Some(DispatcherSlot::Idle(summary)) =
-            self.queue_manager.dispatchers.lock().get(&(queue.topic, queue.id, partition))
+            self.queue_manager
+                .dispatchers
+                .lock()
+                .get(&(queue.topic, queue.id, partition))
         {
             return summary.first_unfinished_offset;
         }
-        let id = QueueId { topic: queue.topic.0.into_bytes(), partition };
+        let id = QueueId {
+            topic: queue.topic.0.into_bytes(),
+            partition,
+        };
         let progress_store = &self.queue_manager.internal_client.drivers.queues;
         let priority_levels = progress_names(queue)
             .filter_map(|name| progress_store.describe_open_queue(&name, id, Offset::ZERO, 1));
-        priority_levels.map(|progress| progress.start()).min().unwrap_or_default()
+        priority_levels
+            .map(|progress| progress.start())
+            .min()
+            .unwrap_or_default()
     }
 
     /// Finds the delivery status of one message in the queue of its topic, and the consumer that holds it. A `location` without an offset stands for a message that would be published now. `None` if the topic has no queue, or this node does not lead the partition.
@@ -252,15 +276,21 @@ impl QueueInspector {
         let topic = image.topic_by_id(location.partition.topic_id())?;
         let queue = image.topology().queue_of(topic.id)?;
         let partition = inspector.leader_partition(location.partition)?;
-        let report =
-            self.partition_backlog(&image, queue, topic, partition_index, Some(deadline)).await;
+        let report = self
+            .partition_backlog(&image, queue, topic, partition_index, Some(deadline))
+            .await;
 
         let mut priority_level = 0;
         if location.offset.is_none()
             && capacity::rejects_at_limit(queue)
             && let Some(Ok(depth)) = timeout(
                 QUEUE_STATS_TIMEOUT,
-                self.queue_manager.sum_depth(queue, QueueRequest::Count { is_client_use: false }),
+                self.queue_manager.sum_depth(
+                    queue,
+                    QueueRequest::Count {
+                        is_client_use: false,
+                    },
+                ),
             )
             .await
             && capacity::is_full(queue, &depth)
@@ -312,9 +342,11 @@ impl QueueInspector {
                 )
                 .await
                 .and_then(|mut depth| depth.consumers.pop());
-            status.holder = identity.map(|ConsumerView { tag, user, address, .. }| {
-                format!("{tag} ({user} at {address})")
-            });
+            status.holder = identity.map(
+                |ConsumerView {
+                     tag, user, address, ..
+                 }| { format!("{tag} ({user} at {address})") },
+            );
         }
         Some(status)
     }
@@ -322,13 +354,21 @@ impl QueueInspector {
 
 /// A queue's name for operators: with its virtual host in front, unless that is the default one.
 fn display_name(Name { host: vhost, local }: &Name) -> String {
-    if **vhost == *DEFAULT_HOST { local.to_string() } else { format!("{vhost}/{local}") }
+    if **vhost == *DEFAULT_HOST {
+        local.to_string()
+    } else {
+        format!("{vhost}/{local}")
+    }
 }
 
 /// Returns the topics of some queues that a queue's dead-letter exchange routes to. Without a fixed dead-letter routing key, any queue that is bound to that exchange counts.
 fn dead_letter_topics(
     topology: &Topology,
-    Queue { declaration: declared, arguments: queue_arguments, .. }: &Queue,
+    Queue {
+        declaration: declared,
+        arguments: queue_arguments,
+        ..
+    }: &Queue,
 ) -> Vec<String> {
     let vhost = &declared.name.host;
     let Some(exchange) = queue_arguments
@@ -341,8 +381,13 @@ fn dead_letter_topics(
 
     let names: BTreeSet<&str> = match queue_arguments.dead_letter_key.as_deref() {
         Some(key) => {
-            let queues =
-                route_message(topology, exchange, &[key], &Properties::default(), Jms::default());
+            let queues = route_message(
+                topology,
+                exchange,
+                &[key],
+                &Properties::default(),
+                Jms::default(),
+            );
             queues
                 .into_iter()
                 .take(DEAD_LETTER_QUEUES_MAX)
@@ -350,22 +395,35 @@ fn dead_letter_topics(
                 .collect()
         }
         None => {
-            let bindings = topology.bindings_from(&exchange.name, "").take(DEAD_LETTER_QUEUES_MAX);
+            let bindings = topology
+                .bindings_from(&exchange.name, "")
+                .take(DEAD_LETTER_QUEUES_MAX);
             bindings
                 .filter_map(|binding| {
-                    if let Target::Queue(name) = &binding.target { Some(&**name) } else { None }
+                    if let Target::Queue(name) = &binding.target {
+                        Some(&**name)
+                    } else {
+                        None
+                    }
                 })
                 .collect()
         }
     };
-    names.into_iter().map(|name| queue_topic_name(vhost, name)).collect()
+    names
+        .into_iter()
+        .map(|name| queue_topic_name(vhost, name))
+        .collect()
 }
 
 /// Explains for `walser route` how a message would be routed: one step for each binding on its way, and the topics that it reaches. Steps are left out if the caller may not describe their exchange or queue.
 fn explain_route(agent: &Agent, query: &Question) -> Result<RoutePlan> {
     let vhost = query.vhost.as_deref().unwrap_or(DEFAULT_HOST);
     let image = agent.gateway().image();
-    let key = query.key.as_deref().or(query.to.as_deref()).unwrap_or_default();
+    let key = query
+        .key
+        .as_deref()
+        .or(query.to.as_deref())
+        .unwrap_or_default();
     let name = query.exchange.as_deref().unwrap_or_default();
     #[cfg(feature = "stomp")]
     let destination = if query.protocol == "stomp" {
@@ -374,15 +432,17 @@ fn explain_route(agent: &Agent, query: &Question) -> Result<RoutePlan> {
         None
     };
     #[cfg(feature = "stomp")]
-    let (name, key) = destination.as_ref().map_or((name, key), |destination| destination.route());
+    let (name, key) = destination
+        .as_ref()
+        .map_or((name, key), |destination| destination.route());
     validate_routing_keys(&[key])?;
 
     let connection = AmqpAgent::new(agent.clone()).connect_as_operator(vhost)?;
     let first_exchange = match image.topology().exchange(vhost, name) {
         // The default exchange needs the permission on the queue that the key names, as it does for a publisher.
-        Some(default_exchange) if name.is_empty() => {
-            connection.require_on_queue(Action::Describe, key).map(|()| default_exchange.clone())?
-        }
+        Some(default_exchange) if name.is_empty() => connection
+            .require_on_queue(Action::Describe, key)
+            .map(|()| default_exchange.clone())?,
         _ => connection.authorized_exchange(name, Action::Describe)?,
     };
 
@@ -397,39 +457,65 @@ fn explain_route(agent: &Agent, query: &Question) -> Result<RoutePlan> {
             RouteOutcome::Misses,
             "it is internal, so only exchanges can send to it",
         )];
-        return Ok(RoutePlan { steps, topics: Vec::new() });
+        return Ok(RoutePlan {
+            steps,
+            topics: Vec::new(),
+        });
     }
 
     let topology = image.topology();
     let mut headers = TableBuilder::default();
-    query.headers.iter().for_each(|(name, value)| _ = headers.put(name, Value::text(value)));
-    let properties = Properties { headers: Some(headers.table()), ..Properties::default() };
+    query
+        .headers
+        .iter()
+        .for_each(|(name, value)| _ = headers.put(name, Value::text(value)));
+    let properties = Properties {
+        headers: Some(headers.table()),
+        ..Properties::default()
+    };
     // A first routing only collects the bindings that match.
     let matched_bindings = std::cell::RefCell::new(BTreeSet::new());
-    let envelope = broker::topology::Envelope { keys: &[key], properties: &properties };
+    let envelope = broker::topology::Envelope {
+        keys: &[key],
+        properties: &properties,
+    };
     topology.route(&first_exchange, envelope, &|hop| {
         if let broker::topology::Hop::Binding(binding) = hop {
-            matched_bindings.borrow_mut().insert(std::ptr::from_ref(binding));
+            matched_bindings
+                .borrow_mut()
+                .insert(std::ptr::from_ref(binding));
         }
         true
     });
 
     let matched_bindings = matched_bindings.into_inner();
-    let queues = route_message(topology, &first_exchange, &[key], &properties, Jms::default());
+    let queues = route_message(
+        topology,
+        &first_exchange,
+        &[key],
+        &properties,
+        Jms::default(),
+    );
     let may_describe =
         |resource: String| agent.is_allowed(Action::Describe, Resource::topic(&resource));
     let mut steps = Vec::new();
     let mut exchanges_to_visit = vec![&*first_exchange];
     // Visits the exchanges breadth first; the list grows on the way.
     for index in 0.. {
-        let Some(&exchange) = exchanges_to_visit.get(index) else { break };
+        let Some(&exchange) = exchanges_to_visit.get(index) else {
+            break;
+        };
         let name = &exchange.name.local;
         let mut next_exchange_names = Vec::new();
         let (matching, not_matching): (Vec<&Binding>, _) = topology
             .bindings_from(&exchange.name, "")
             .map(|binding| &**binding)
             .partition(|binding| matched_bindings.contains(&std::ptr::from_ref(*binding)));
-        let alternate = if matching.is_empty() { exchange.alternate() } else { None };
+        let alternate = if matching.is_empty() {
+            exchange.alternate()
+        } else {
+            None
+        };
         let mut exchange_steps = Vec::from_iter(alternate.map(|alternate| {
             let exists = topology.exchange(vhost, alternate).is_some();
             (
@@ -470,7 +556,9 @@ fn explain_route(agent: &Agent, query: &Question) -> Result<RoutePlan> {
                 }
                 Target::Queue(target) => {
                     let gets_message = is_match
-                        && queues.iter().any(|queue| queue.declaration.name.local == *target);
+                        && queues
+                            .iter()
+                            .any(|queue| queue.declaration.name.local == *target);
                     let explanation = if is_match && !gets_message {
                         format!("{explanation}, but its selector does not")
                     } else {
@@ -524,29 +612,44 @@ fn explain_route(agent: &Agent, query: &Question) -> Result<RoutePlan> {
             );
         }
 
-        for next_exchange in
-            next_exchange_names.into_iter().filter_map(|name| topology.exchange(vhost, name))
+        for next_exchange in next_exchange_names
+            .into_iter()
+            .filter_map(|name| topology.exchange(vhost, name))
         {
             if exchanges_to_visit.len() < EXPLAINED_BINDINGS_MAX
-                && exchanges_to_visit.iter().all(|visited| visited.name != next_exchange.name)
+                && exchanges_to_visit
+                    .iter()
+                    .all(|visited| visited.name != next_exchange.name)
             {
                 exchanges_to_visit.push(next_exchange);
             }
         }
     }
 
-    let topics = queues
-        .iter()
-        .filter_map(|queue| Some((image.topic_by_id(queue.topic)?.name.clone(), Some(key.into()))));
+    let topics = queues.iter().filter_map(|queue| {
+        Some((
+            image.topic_by_id(queue.topic)?.name.clone(),
+            Some(key.into()),
+        ))
+    });
     let config = agent.gateway().config();
     let is_shared_with_mqtt = (vhost, name) == (DEFAULT_HOST, broker::topology::SHARED_EXCHANGE);
-    let mqtt_topic_name =
-        if is_shared_with_mqtt { config.mqtt.mqtt_topic_of_routing_key(key) } else { None };
+    let mqtt_topic_name = if is_shared_with_mqtt {
+        config.mqtt.mqtt_topic_of_routing_key(key)
+    } else {
+        None
+    };
     let mqtt_log_topic = mqtt_topic_name.map(|name| {
         let mapping = config.mqtt.rule_for(&name);
-        (mapping.topic.clone(), name.strip_prefix(&*mapping.prefix).map(Into::into))
+        (
+            mapping.topic.clone(),
+            name.strip_prefix(&*mapping.prefix).map(Into::into),
+        )
     });
-    Ok(RoutePlan { steps, topics: topics.chain(mqtt_log_topic).collect() })
+    Ok(RoutePlan {
+        steps,
+        topics: topics.chain(mqtt_log_topic).collect(),
+    })
 }
 
 /// Says why a binding of an exchange matches a message, or why it does not.

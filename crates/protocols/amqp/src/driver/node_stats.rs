@@ -65,7 +65,10 @@ pub(super) async fn handle_node_stats_request(
     let clients = || Vec::from_iter(queue_manager.connections.lock().values().cloned());
     Ok(match request {
         NodeStatsRequest::LimitUsage(limit) => NodeStatsResponse::LimitUsage(
-            clients().iter().map(|client| client.limit_usage(&limit)).sum(),
+            clients()
+                .iter()
+                .map(|client| client.limit_usage(&limit))
+                .sum(),
         ),
         NodeStatsRequest::Clients(ids) => {
             let connections = clients();
@@ -77,7 +80,10 @@ pub(super) async fn handle_node_stats_request(
             )
         }
         NodeStatsRequest::MessageStats(subjects) => NodeStatsResponse::MessageStats(
-            subjects.iter().map(|subject| queue_manager.traffic.stats_of(subject)).collect(),
+            subjects
+                .iter()
+                .map(|subject| queue_manager.traffic.stats_of(subject))
+                .collect(),
         ),
         NodeStatsRequest::Process => {
             let queue_manager = queue_manager.clone();
@@ -94,7 +100,10 @@ pub(super) async fn handle_node_stats_request(
 #[cfg(all(feature = "amqp", feature = "http"))]
 pub(crate) fn local_clients(queue_manager: &QueueManager) -> Vec<ClientView> {
     let clients = Vec::from_iter(queue_manager.connections.lock().values().cloned());
-    clients.iter().filter_map(|client| client_view(queue_manager, client, None)).collect()
+    clients
+        .iter()
+        .filter_map(|client| client_view(queue_manager, client, None))
+        .collect()
 }
 
 /// Describes a connection. `None` if it has not finished its handshake, or its id is not among `ids`.
@@ -130,7 +139,11 @@ pub(crate) fn read_process_stats(queue_manager: &QueueManager) -> ProcessStats {
         open_files: monitor::process::open_files(env),
         open_files_max: monitor::process::open_files_max(env),
         is_low_on_memory: replicas.budget.has_waiting_requests(),
-        disk_reserve_bytes: replicas.log_dirs.dirs().filter_map(|dir| dir.reserve_bytes()).max(),
+        disk_reserve_bytes: replicas
+            .log_dirs
+            .dirs()
+            .filter_map(|dir| dir.reserve_bytes())
+            .max(),
         listeners: queue_manager.listeners.lock().clone(),
     }
 }
@@ -142,8 +155,9 @@ impl QueueManager {
         request: &NodeStatsRequest,
     ) -> Vec<(NodeId, Option<NodeStatsResponse>)> {
         let image = self.node().image();
-        let live_nodes =
-            image.brokers().filter(|broker| !broker.fenced || broker.id == self.node().id);
+        let live_nodes = image
+            .brokers()
+            .filter(|broker| !broker.fenced || broker.id == self.node().id);
         let requests = live_nodes.map(|node| async move {
             (
                 node.id,
@@ -181,11 +195,12 @@ impl QueueManager {
             BTreeMap::new()
         });
         // A node that does not respond still has its clients, so its last known count is used.
-        let counts =
-            BTreeMap::from_iter(responses.into_iter().map(|(node, response)| match response {
+        let counts = BTreeMap::from_iter(responses.into_iter().map(
+            |(node, response)| match response {
                 Some(NodeStatsResponse::LimitUsage(count)) => (node, count as u64),
                 _ => (node, last_counts.get(&node).copied().unwrap_or(0)),
-            }));
+            },
+        ));
         let sum = counts.values().sum::<u64>();
         last_usages.insert(limit, counts);
         (sum > max).then_some(max)
@@ -204,7 +219,10 @@ impl QueueManager {
         }
 
         let mut clients = Vec::new();
-        for (_, response) in self.request_from_all_nodes(&NodeStatsRequest::Clients(ids)).await {
+        for (_, response) in self
+            .request_from_all_nodes(&NodeStatsRequest::Clients(ids))
+            .await
+        {
             if let Some(NodeStatsResponse::Clients(node_clients)) = response {
                 clients.extend(node_clients);
             }
@@ -219,14 +237,17 @@ impl QueueManager {
         subjects: &[StatsSubject],
     ) -> Option<Vec<MessageStats>> {
         let mut sums = vec![MessageStats::default(); subjects.len()];
-        let chunks =
-            subjects.chunks(SUBJECTS_PER_REQUEST).zip(sums.chunks_mut(SUBJECTS_PER_REQUEST));
+        let chunks = subjects
+            .chunks(SUBJECTS_PER_REQUEST)
+            .zip(sums.chunks_mut(SUBJECTS_PER_REQUEST));
         for (subjects, sums) in chunks {
             for (_, response) in self
                 .request_from_all_nodes(&NodeStatsRequest::MessageStats(subjects.to_vec()))
                 .await
             {
-                let NodeStatsResponse::MessageStats(node_stats) = response? else { return None };
+                let NodeStatsResponse::MessageStats(node_stats) = response? else {
+                    return None;
+                };
                 for (sum, stats) in sums.iter_mut().zip(node_stats) {
                     sum.add(&stats.unwrap_or_default());
                 }
@@ -237,7 +258,10 @@ impl QueueManager {
 
     /// Returns the process statistics of the nodes that respond.
     pub(crate) async fn cluster_process_stats(&self) -> BTreeMap<NodeId, ProcessStats> {
-        let responses = self.request_from_all_nodes(&NodeStatsRequest::Process).await.into_iter();
+        let responses = self
+            .request_from_all_nodes(&NodeStatsRequest::Process)
+            .await
+            .into_iter();
         let stats_by_node = responses.filter_map(|(node, response)| match response? {
             NodeStatsResponse::Process(process) => Some((node, process)),
             _ => None,

@@ -28,7 +28,9 @@ impl QueueManager {
 
         let offset_ranges = self.partition_offset_ranges(&topic).await?;
         if !self.is_mqtt_topic(&topic.name)
-            && !self.is_needed_by_other_consumers(&topic, offset_ranges.as_deref()).await?
+            && !self
+                .is_needed_by_other_consumers(&topic, offset_ranges.as_deref())
+                .await?
         {
             return Ok(deletion);
         }
@@ -36,18 +38,30 @@ impl QueueManager {
             unavailable("other readers need the queue's topic, and it has no leader")
         })?;
         let end_offsets = offset_ranges.iter().map(|offsets| offsets.end).collect();
-        Ok(TopologyRequest::KeepTopic { deletion: Box::new(deletion), ends: end_offsets })
+        Ok(TopologyRequest::KeepTopic {
+            deletion: Box::new(deletion),
+            ends: end_offsets,
+        })
     }
 
     /// Whether a queue and its topic were made for one connection. Such a topic is deleted without a check for other consumers, because a group that subscribes to a pattern would otherwise leave one behind for each client.
     pub(super) fn is_connection_private(&self, queue: &Queue) -> bool {
         queue.declaration.owner.is_some()
-            && self.node().image().topology().queue_starts(queue.topic).is_none()
+            && self
+                .node()
+                .image()
+                .topology()
+                .queue_starts(queue.topic)
+                .is_none()
     }
 
     /// Returns the range of offsets in each partition of a topic. `None` if a partition has no leader.
     async fn partition_offset_ranges(&self, topic: &TopicImage) -> Result<Option<Vec<Range<i64>>>> {
-        if topic.partitions.iter().any(|partition| partition.leader.is_none()) {
+        if topic
+            .partitions
+            .iter()
+            .any(|partition| partition.leader.is_none())
+        {
             return Ok(None);
         }
         let mut ranges = Vec::new();
@@ -73,8 +87,12 @@ impl QueueManager {
 
         let deadline = Deadline::after(COORDINATOR_LOAD_TIMEOUT);
         let first_needed = loop {
-            if let Some(offsets) =
-                self.internal_client.drivers.claim_collector.first_needed_by_others(topic).await
+            if let Some(offsets) = self
+                .internal_client
+                .drivers
+                .claim_collector
+                .first_needed_by_others(topic)
+                .await
             {
                 break offsets;
             }
@@ -84,11 +102,13 @@ impl QueueManager {
             )?;
             sleep(RETRY_BACKOFF).await;
         };
-        Ok(first_needed.into_iter().any(|(partition_index, needed_offset)| {
-            let offsets = offset_ranges.and_then(|offset_ranges| {
-                offset_ranges.get(usize::try_from(partition_index).ok()?)
-            });
-            offsets.is_none_or(|offsets| needed_offset.0.max(offsets.start) < offsets.end)
-        }))
+        Ok(first_needed
+            .into_iter()
+            .any(|(partition_index, needed_offset)| {
+                let offsets = offset_ranges.and_then(|offset_ranges| {
+                    offset_ranges.get(usize::try_from(partition_index).ok()?)
+                });
+                offsets.is_none_or(|offsets| needed_offset.0.max(offsets.start) < offsets.end)
+            }))
     }
 }

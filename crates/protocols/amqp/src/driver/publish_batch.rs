@@ -95,7 +95,10 @@ impl MissCause {
 
     /// Whether an error means that the message is certainly not stored, and that a retry would fail too.
     pub(crate) fn is_permanent_rejection(error: &Error) -> bool {
-        matches!(error.kind, Kind::TooLarge | Kind::Invalid | Kind::BadTime | Kind::Conflict)
+        matches!(
+            error.kind,
+            Kind::TooLarge | Kind::Invalid | Kind::BadTime | Kind::Conflict
+        )
     }
 }
 
@@ -103,7 +106,12 @@ impl StoreResult {
     /// Checks whether the partition of each append has had an unclean recovery since, which may have discarded the records. If so, they count as missed.
     pub(crate) fn check_for_recoveries(mut self, queue_manager: &QueueManager) -> StoreResult {
         let appends = std::mem::take(&mut self.appends);
-        for PartitionAppend { queue, record_indexes, recovery_check } in &appends {
+        for PartitionAppend {
+            queue,
+            record_indexes,
+            recovery_check,
+        } in &appends
+        {
             if let Err(error) = recovery_check.require_no_recovery_since(queue_manager.node()) {
                 self.record_failure(queue.id, record_indexes, error);
             }
@@ -116,7 +124,10 @@ impl StoreResult {
     pub(crate) fn stored_copies(&self) -> impl Iterator<Item = (i32, bool)> {
         self.appends.iter().flat_map(|append| {
             let has_queue = !self.deleted_queues.contains(&append.queue.id);
-            append.record_indexes.iter().map(move |index| (*index, has_queue))
+            append
+                .record_indexes
+                .iter()
+                .map(move |index| (*index, has_queue))
         })
     }
 
@@ -136,9 +147,14 @@ impl StoreResult {
 
 /// Returns the routing key of a message, followed by those in its `CC` and `BCC` headers.
 pub(crate) fn routing_keys<'a>(key: &'a str, properties: &Properties<'a>) -> Vec<&'a str> {
-    let header_keys =
-        ["CC", "BCC"].into_iter().filter_map(|name| properties.header(name)).flat_map(Value::items);
-    [key].into_iter().chain(header_keys.filter_map(Value::as_text)).collect()
+    let header_keys = ["CC", "BCC"]
+        .into_iter()
+        .filter_map(|name| properties.header(name))
+        .flat_map(Value::items);
+    [key]
+        .into_iter()
+        .chain(header_keys.filter_map(Value::as_text))
+        .collect()
 }
 
 /// Fails if a routing key is too long, or if all keys together have too many words.
@@ -175,9 +191,12 @@ pub(crate) fn route_with_filter<'a>(
     accepts_hop: &dyn Fn(Hop<'_>) -> bool,
 ) -> Vec<&'a Arc<Queue>> {
     let follows_hop = |hop: Hop<'_>| {
-        let Hop::Binding(binding) = hop else { return accepts_hop(hop) };
-        let selector =
-            parse_table(&binding.arguments).get(SELECTOR_ARGUMENT).and_then(Value::as_text);
+        let Hop::Binding(binding) = hop else {
+            return accepts_hop(hop);
+        };
+        let selector = parse_table(&binding.arguments)
+            .get(SELECTOR_ARGUMENT)
+            .and_then(Value::as_text);
         let matches_message = |text| {
             Selector::parse(text)
                 .is_ok_and(|selector| selector.matches(&SelectorInput(properties, jms)))
@@ -205,7 +224,10 @@ pub(crate) struct ReplyAddress {
 
 /// Parses the routing key of RabbitMQ's direct reply-to, `amq.rabbitmq.reply-to.NODE.TOKEN`. `None` for any other key.
 pub(crate) fn parse_reply_address(key: &str) -> Option<ReplyAddress> {
-    let (node, token) = key.strip_prefix(DIRECT_REPLY_QUEUE)?.strip_prefix('.')?.split_once('.')?;
+    let (node, token) = key
+        .strip_prefix(DIRECT_REPLY_QUEUE)?
+        .strip_prefix('.')?
+        .split_once('.')?;
     Some(ReplyAddress {
         node: NodeId(node.parse().ok()?),
         token: u128::from_str_radix(token, 16).ok()?,
@@ -229,7 +251,10 @@ impl Default for PublishBatch {
 
 impl PublishBatch {
     pub(crate) fn for_client(write_flow: WriteFlow) -> PublishBatch {
-        PublishBatch { write_flow: Some(write_flow), ..PublishBatch::default() }
+        PublishBatch {
+            write_flow: Some(write_flow),
+            ..PublishBatch::default()
+        }
     }
 
     /// Estimates the memory of the batch: its records, and some bookkeeping for each copy.
@@ -266,7 +291,9 @@ impl PublishBatch {
         key: &str,
     ) {
         for &queue in queues {
-            let partition = match image.topic_by_id(queue.topic).map(|topic| topic.partitions.len())
+            let partition = match image
+                .topic_by_id(queue.topic)
+                .map(|topic| topic.partitions.len())
             {
                 None => continue,
                 Some(1) => 0,
@@ -280,7 +307,10 @@ impl PublishBatch {
     }
 
     pub(crate) fn add_direct_reply(&mut self, record_index: i32, address: ReplyAddress) {
-        self.direct_replies.entry(address).or_default().push(record_index);
+        self.direct_replies
+            .entry(address)
+            .or_default()
+            .push(record_index);
     }
 
     /// Appends the messages to their queues, waits for all in-sync replicas, and then sends the direct replies. Returns which copies are missing, because a queue was full or an append has failed.
@@ -297,9 +327,11 @@ impl PublishBatch {
         let mut result = StoreResult::default();
         // The secret has to be in the metadata before any record that it has encrypted.
         let secret_result = queue_manager.register_bcc_secret().await;
-        let bytes = match secret_result
-            .and_then(|()| { builder }.build().map_err(|error| Kind::Failed.error(error)))
-        {
+        let bytes = match secret_result.and_then(|()| {
+            { builder }
+                .build()
+                .map_err(|error| Kind::Failed.error(error))
+        }) {
             Ok(bytes) => bytes,
             Err(error) => {
                 for (queue, record_indexes) in indexes_by_partition.values() {
@@ -339,7 +371,15 @@ impl PublishBatch {
                 };
                 let recovery_check =
                     RecoveryCheck::capture(queue_manager.node(), queue.topic, partition);
-                (failures, rejected, PartitionAppend { queue, record_indexes, recovery_check })
+                (
+                    failures,
+                    rejected,
+                    PartitionAppend {
+                        queue,
+                        record_indexes,
+                        recovery_check,
+                    },
+                )
             },
         );
 
@@ -362,7 +402,9 @@ impl PublishBatch {
 
             if queue.arguments.overflow == Overflow::RejectAndDeadLetter {
                 result.to_dead_letter.extend(
-                    rejected.iter().map(|index| (queue.clone(), records.record_bytes(*index))),
+                    rejected
+                        .iter()
+                        .map(|index| (queue.clone(), records.record_bytes(*index))),
                 );
             }
 
@@ -387,9 +429,14 @@ impl PublishBatch {
                 .unwrap_or(record_indexes)
         });
         let rejected = futures_util::future::join_all(Vec::from_iter(reply_calls)).await;
-        let missed_copy =
-            |record_index| MissedCopy { record_index, queue_id: 0, cause: MissCause::Full };
-        result.missed.extend(rejected.into_iter().flatten().map(missed_copy));
+        let missed_copy = |record_index| MissedCopy {
+            record_index,
+            queue_id: 0,
+            cause: MissCause::Full,
+        };
+        result
+            .missed
+            .extend(rejected.into_iter().flatten().map(missed_copy));
         result
     }
 }
@@ -403,10 +450,20 @@ pub(crate) async fn send_direct_replies(
 ) -> Option<Vec<i32>> {
     let request = DirectReplies(
         address.token,
-        record_indexes.iter().map(|index| records.record_bytes(*index)).collect(),
+        record_indexes
+            .iter()
+            .map(|index| records.record_bytes(*index))
+            .collect(),
     );
-    let call = queue_manager.internal_client.router.call_node(address.node, &request, NODE_TIMEOUT);
-    let QueueResponse::Updated { sent_count: accepted_count, .. } = call.await.ok()? else {
+    let call = queue_manager
+        .internal_client
+        .router
+        .call_node(address.node, &request, NODE_TIMEOUT);
+    let QueueResponse::Updated {
+        sent_count: accepted_count,
+        ..
+    } = call.await.ok()?
+    else {
         return Some(Vec::new());
     };
     Some(
@@ -440,10 +497,17 @@ impl<'a> EncodedBatch<'a> {
             while let (rest, Some(Ok(record))) = (records.rest(), records.next()) {
                 let timestamp = record.timestamp(&batch.header);
                 let bytes = &rest[..rest.len() - records.rest().len()];
-                parsed.push(BatchRecord { record, timestamp, bytes });
+                parsed.push(BatchRecord {
+                    record,
+                    timestamp,
+                    bytes,
+                });
             }
         }
-        EncodedBatch { batch: bytes, records: parsed }
+        EncodedBatch {
+            batch: bytes,
+            records: parsed,
+        }
     }
 
     fn get(&self, record_index: i32) -> &BatchRecord<'a> {
@@ -475,16 +539,31 @@ impl<'a> EncodedBatch<'a> {
 
         let mut batch = BatchBuilder::new(Codec::None);
         let mut count = 0;
-        for (offset_delta, BatchRecord { record, timestamp, bytes }) in
-            (0..).zip(record_indexes.iter().map(|index| self.get(*index)))
+        for (
+            offset_delta,
+            BatchRecord {
+                record,
+                timestamp,
+                bytes,
+            },
+        ) in (0..).zip(record_indexes.iter().map(|index| self.get(*index)))
         {
             if count > 0 && batch.size_estimate() + bytes.len() > bytes_max {
                 break;
             }
-            batch.push_record(*timestamp, &Record { offset_delta, ..*record });
+            batch.push_record(
+                *timestamp,
+                &Record {
+                    offset_delta,
+                    ..*record
+                },
+            );
             count += 1;
         }
-        Ok((batch.build().map_err(|error| Kind::TooLarge.error(error))?, count))
+        Ok((
+            batch.build().map_err(|error| Kind::TooLarge.error(error))?,
+            count,
+        ))
     }
 }
 
@@ -495,10 +574,15 @@ async fn reject_overflow(
     records: &EncodedBatch<'_>,
     record_indexes: &mut Vec<i32>,
 ) -> Result<(Vec<i32>, Option<CapacityReservation>)> {
-    let sizes = record_indexes.iter().map(|index| records.body_bytes(*index)).collect();
+    let sizes = record_indexes
+        .iter()
+        .map(|index| records.body_bytes(*index))
+        .collect();
     let reservation = queue_manager.reserve_capacity(queue, sizes).await?;
     let mut fits = reservation.message_fits.iter();
-    let rejected = record_indexes.extract_if(.., |_| fits.next() != Some(&true)).collect();
+    let rejected = record_indexes
+        .extract_if(.., |_| fits.next() != Some(&true))
+        .collect();
     Ok((rejected, Some(reservation)))
 }
 
@@ -516,8 +600,16 @@ async fn append_to_partition(
 ) -> Vec<(Vec<i32>, Error)> {
     let internal_client = &queue_manager.internal_client;
     let mut failures = Vec::new();
-    let Some(topic) = queue_manager.node().image().topic_by_id(queue.topic).cloned() else {
-        return vec![(record_indexes.to_vec(), Kind::NoTopic.error("The topic was deleted."))];
+    let Some(topic) = queue_manager
+        .node()
+        .image()
+        .topic_by_id(queue.topic)
+        .cloned()
+    else {
+        return vec![(
+            record_indexes.to_vec(),
+            Kind::NoTopic.error("The topic was deleted."),
+        )];
     };
 
     let bytes_max = queue_manager.batch_bytes_max(&topic);
@@ -525,7 +617,11 @@ async fn append_to_partition(
     // How many records are still to be appended one by one. That follows a rejected batch, because only a few of its records may be invalid.
     let mut singles_left = 0_usize;
     while let Some(has_delay) = record_indexes.first().map(is_delayed) {
-        let count_max = if singles_left > 0 { 1 } else { record_indexes.len() };
+        let count_max = if singles_left > 0 {
+            1
+        } else {
+            record_indexes.len()
+        };
         singles_left = singles_left.saturating_sub(1);
         // A batch has either only delayed records, or none.
         let mut count = record_indexes
@@ -586,10 +682,15 @@ async fn append_to_partition(
 impl QueueManager {
     /// The size of the largest batch that a topic accepts.
     pub(crate) fn batch_bytes_max(&self, topic: &TopicImage) -> usize {
-        let local_topic = self.internal_client.replicas.topic(broker::TopicRef::Id(topic.id));
-        local_topic.map(|topic| topic.config()).map_or(PACKED_BYTES_MAX, |config| {
-            config.log.max_message_bytes.min(config.log.segment_bytes) as usize
-        })
+        let local_topic = self
+            .internal_client
+            .replicas
+            .topic(broker::TopicRef::Id(topic.id));
+        local_topic
+            .map(|topic| topic.config())
+            .map_or(PACKED_BYTES_MAX, |config| {
+                config.log.max_message_bytes.min(config.log.segment_bytes) as usize
+            })
     }
 
     /// Turns `delivery.delay` on for the topic of a queue, before its first delayed message. That cannot be undone, so it fails for a
@@ -608,7 +709,10 @@ impl QueueManager {
         }
         Kind::Conflict.ensure(
             queue.owns_topic,
-            format_args!("delayed messages need delivery.delay=true on topic {}", topic.name),
+            format_args!(
+                "delayed messages need delivery.delay=true on topic {}",
+                topic.name
+            ),
         )?;
         Ok(replicas.enable_delivery_delay(&topic.name).await?)
     }

@@ -130,7 +130,8 @@ impl QueueManager {
         request: QueueRequest,
     ) -> Result<QueueResponse> {
         let dispatcher_request = DispatcherRequest((queue.topic, queue.id, partition), request);
-        self.call_partition_leader(queue, partition, &dispatcher_request, CALL_TIME_MAX).await
+        self.call_partition_leader(queue, partition, &dispatcher_request, CALL_TIME_MAX)
+            .await
     }
 
     /// Sends a request to the leader of a queue's partition, and retries for up to `timeout`. It gives up at once if the queue is deleted, after a conflict, or if this node was fenced and the request needs it not to be.
@@ -151,8 +152,9 @@ impl QueueManager {
         loop {
             let topic_name = {
                 let image = self.node().image();
-                let topic =
-                    image.topic_by_id(queue.topic).filter(|_| image.topology().has_queue(queue));
+                let topic = image
+                    .topic_by_id(queue.topic)
+                    .filter(|_| image.topology().has_queue(queue));
                 topic
                     .ok_or_else(|| TopologyError::not_found("queue", &queue.declaration.name))?
                     .name
@@ -194,7 +196,14 @@ impl QueueManager {
 
     /// Makes the leaders load a queue, by asking them for a count. Each leader then fits the stored progress to its log.
     pub(crate) async fn open_queue(&self, queue: &Queue) -> Result<()> {
-        self.sum_depth(queue, QueueRequest::Count { is_client_use: false }).await.map(drop)
+        self.sum_depth(
+            queue,
+            QueueRequest::Count {
+                is_client_use: false,
+            },
+        )
+        .await
+        .map(drop)
     }
 
     /// Sends a count or a purge `request` to all partitions of a queue, and adds up the counts in their responses.
@@ -213,7 +222,8 @@ impl QueueManager {
     /// Changes the topology. Returns once all live nodes route by it, because the next message may come through any.
     /// Returns false if there was nothing to change.
     pub(crate) async fn change_topology(&self, request: TopologyRequest) -> Result<bool> {
-        self.change_topology_for(None, &self.node().image(), request).await
+        self.change_topology_for(None, &self.node().image(), request)
+            .await
     }
 
     /// Applies a change of exchanges, queues, bindings or policies for a client, or for the node if `client` is `None`. Waits until all live nodes have it, and returns whether the request is a change to `image`.
@@ -261,7 +271,10 @@ impl QueueManager {
             }
             _ => request,
         };
-        self.internal_client.replicas.change_topology(request, author).await??;
+        self.internal_client
+            .replicas
+            .change_topology(request, author)
+            .await??;
         self.internal_client.wait_for_metadata_propagation().await;
 
         let image = node.image();
@@ -282,11 +295,18 @@ impl QueueManager {
         existing_topic: ExistingTopic,
     ) -> Result<TopologyRequest> {
         let topic_name = queue_topic_name(&declaration.name.host, &declaration.name.local);
-        let topic =
-            self.internal_client.replicas.topic_for_queue(topic_name, declaration.owner.is_some());
+        let topic = self
+            .internal_client
+            .replicas
+            .topic_for_queue(topic_name, declaration.owner.is_some());
         let topic = Box::new(topic.map_err(|error| Kind::Invalid.error(error))?);
         let may_adopt = existing_topic == ExistingTopic::Adopt;
-        Ok(TopologyRequest::DeclareQueue { declaration, id, topic, may_adopt })
+        Ok(TopologyRequest::DeclareQueue {
+            declaration,
+            id,
+            topic,
+            may_adopt,
+        })
     }
 
     /// Creates the topic `name` if MQTT stores messages there and it is missing. A queue then only reads that topic, whether it is declared before the first MQTT client connects or not.
@@ -301,18 +321,33 @@ impl QueueManager {
 
     /// Whether the topic stores MQTT's messages.
     pub(super) fn is_mqtt_topic(&self, topic: &str) -> bool {
-        self.node().config().mqtt.mapping_rules().any(|mapping| *mapping.topic == *topic)
+        self.node()
+            .config()
+            .mqtt
+            .mapping_rules()
+            .any(|mapping| *mapping.topic == *topic)
     }
 
     /// Deletes the stored consumption progress of a deleted queue whose topic stays, for each partition and priority level.
     async fn delete_progress(&self, queue: &Queue) {
         let progress_of_partition =
             |partition| progress_names(queue).map(move |name| (partition, name));
-        for (partition, name) in
-            Vec::from_iter(self.partition_indexes(queue).flat_map(progress_of_partition))
-        {
-            let id = QueueId { topic: queue.topic.0.into_bytes(), partition };
-            if self.internal_client.drivers.queues.delete_anchored(&name, id).await.is_err() {
+        for (partition, name) in Vec::from_iter(
+            self.partition_indexes(queue)
+                .flat_map(progress_of_partition),
+        ) {
+            let id = QueueId {
+                topic: queue.topic.0.into_bytes(),
+                partition,
+            };
+            if self
+                .internal_client
+                .drivers
+                .queues
+                .delete_anchored(&name, id)
+                .await
+                .is_err()
+            {
                 // The remaining progress takes a few bytes, and is deleted with the topic.
                 return;
             }
@@ -320,7 +355,9 @@ impl QueueManager {
     }
 
     pub(crate) async fn delete_queue(&self, queue: &Queue) -> Result<()> {
-        self.change_topology(TopologyRequest::DeleteQueue(queue.topic, queue.id)).await.map(drop)
+        self.change_topology(TopologyRequest::DeleteQueue(queue.topic, queue.id))
+            .await
+            .map(drop)
     }
 
     /// Tells all AMQP and STOMP connections of this node to close, and waits until they have.
@@ -348,12 +385,15 @@ impl QueueManager {
                 drop(self.delete_queue(&queue).await);
             }
         };
-        stream::iter(queues).for_each_concurrent(CONCURRENT_DELETIONS_MAX, delete).await;
+        stream::iter(queues)
+            .for_each_concurrent(CONCURRENT_DELETIONS_MAX, delete)
+            .await;
     }
 
     /// Stores the pending dead letters of a queue that is about to be deleted. Returns the partitions where some remain that must not be lost.
     pub(crate) async fn flush_dead_letters(&self, queue: &Queue) -> Result<Vec<i32>> {
-        self.flush_partition_dead_letters(queue, self.partition_indexes(queue).collect()).await
+        self.flush_partition_dead_letters(queue, self.partition_indexes(queue).collect())
+            .await
     }
 
     /// Asks these partitions of a queue to store their pending dead letters. Returns those where some remain that must not be lost. A
@@ -386,8 +426,10 @@ impl QueueManager {
     /// exchange, it still retains those of an at-least-once policy that has ended.
     fn may_have_dead_letters(&self, queue: &Queue, partition: i32) -> bool {
         let image = self.node().image();
-        let has_retained_dead_letters =
-            image.topology().retained_dead_letters_end(queue.topic, partition) > 0;
+        let has_retained_dead_letters = image
+            .topology()
+            .retained_dead_letters_end(queue.topic, partition)
+            > 0;
         queue.arguments.dead_letter_exchange.is_some() || has_retained_dead_letters
     }
 
@@ -396,9 +438,17 @@ impl QueueManager {
         let counting = Box::pin(self.call_dispatcher(
             queue,
             partition,
-            QueueRequest::Count { is_client_use: false },
+            QueueRequest::Count {
+                is_client_use: false,
+            },
         ));
-        matches!(counting.await, Ok(QueueResponse::Counted(Depth { unacknowledged: 0, .. })))
+        matches!(
+            counting.await,
+            Ok(QueueResponse::Counted(Depth {
+                unacknowledged: 0,
+                ..
+            }))
+        )
     }
 
     /// Returns the local replica of a partition that this node is expected to lead. Fails while the node is cut off from its cluster.

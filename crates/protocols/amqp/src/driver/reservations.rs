@@ -20,12 +20,19 @@ pub(super) struct QueueSize {
 
 impl QueueSize {
     pub(super) fn plus(self, other: QueueSize) -> QueueSize {
-        QueueSize { messages: self.messages + other.messages, bytes: self.bytes + other.bytes }
+        QueueSize {
+            messages: self.messages + other.messages,
+            bytes: self.bytes + other.bytes,
+        }
     }
 
     pub(super) fn is_within_limits(self, queue_arguments: &QueueArguments) -> bool {
-        queue_arguments.length_max.is_none_or(|max| self.messages <= max)
-            && queue_arguments.bytes_max.is_none_or(|max| self.bytes <= max)
+        queue_arguments
+            .length_max
+            .is_none_or(|max| self.messages <= max)
+            && queue_arguments
+                .bytes_max
+                .is_none_or(|max| self.bytes <= max)
     }
 
     /// Adds messages with these body sizes to a queue of this size, in order, as far as its limits allow. Returns for each message whether it fits, and the total size of those that do.

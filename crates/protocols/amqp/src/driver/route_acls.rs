@@ -50,7 +50,9 @@ impl<'a> RouteAclCheck<'a> {
                     && seen_exchanges.insert(dead_letter_exchange)
                 {
                     unvisited.extend(
-                        self.topology.exchange(vhost, dead_letter_exchange).map(Arc::as_ref),
+                        self.topology
+                            .exchange(vhost, dead_letter_exchange)
+                            .map(Arc::as_ref),
                     );
                 }
             }
@@ -67,10 +69,11 @@ impl<'a> RouteAclCheck<'a> {
         }
 
         let queue_name = &queue.declaration.name;
-        let dead_letter_policies = queue
-            .policy
-            .iter()
-            .filter(|policy| policy.keys().any(|(key, _)| key.starts_with(b"dead-letter-")));
+        let dead_letter_policies = queue.policy.iter().filter(|policy| {
+            policy
+                .keys()
+                .any(|(key, _)| key.starts_with(b"dead-letter-"))
+        });
         let routes = dead_letter_policies
             .map(|policy| Route::Policy(policy.name.clone()))
             .chain([Route::Queue(queue_name.clone())]);

@@ -227,7 +227,9 @@ impl StreamStart {
             "first" => Some(StreamStart::First),
             "last" => Some(StreamStart::Last),
             "next" => Some(StreamStart::Next),
-            age => broker::topology::parse_age_ms(age).filter(|ms| *ms > 0).map(StreamStart::Age),
+            age => broker::topology::parse_age_ms(age)
+                .filter(|ms| *ms > 0)
+                .map(StreamStart::Age),
         }
     }
 }

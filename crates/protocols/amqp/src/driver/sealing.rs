@@ -68,12 +68,19 @@ impl QueueManager {
             .await
         });
         let check_result =
-            try_join_all(Vec::from_iter(seal_calls)).await.and_then(|sealed_partitions| {
-                let leader_epochs =
-                    sealed_partitions.iter().map(|partition| partition.leader_epoch).collect();
-                let depth = sealed_partitions.into_iter().map(|partition| partition.depth).sum();
-                check(&depth).map(|()| (depth, leader_epochs))
-            });
+            try_join_all(Vec::from_iter(seal_calls))
+                .await
+                .and_then(|sealed_partitions| {
+                    let leader_epochs = sealed_partitions
+                        .iter()
+                        .map(|partition| partition.leader_epoch)
+                        .collect();
+                    let depth = sealed_partitions
+                        .into_iter()
+                        .map(|partition| partition.depth)
+                        .sum();
+                    check(&depth).map(|()| (depth, leader_epochs))
+                });
 
         let (depth, leader_epochs) = match check_result {
             Ok(check_result) => check_result,
@@ -93,9 +100,16 @@ impl QueueManager {
             }
         };
 
-        delete(TopologyRequest::DeleteUnusedQueue(queue.topic, queue.id, leader_epochs)).await?;
+        delete(TopologyRequest::DeleteUnusedQueue(
+            queue.topic,
+            queue.id,
+            leader_epochs,
+        ))
+        .await?;
         if self.node().image().topology().has_queue(queue) {
-            return Err(unavailable("the queue has changed its leader, and was not deleted"));
+            return Err(unavailable(
+                "the queue has changed its leader, and was not deleted",
+            ));
         }
         Ok(depth)
     }
@@ -114,8 +128,11 @@ impl QueueManager {
         let seal = partition.block_appends();
         let (unseal_sender, unseal_receiver) = oneshot::channel();
         self.seals.0.lock().insert(id, unseal_sender);
-        let partition_at_epoch =
-            PartitionAtEpoch { topic, partition: partition_index, leader_epoch };
+        let partition_at_epoch = PartitionAtEpoch {
+            topic,
+            partition: partition_index,
+            leader_epoch,
+        };
         self.internal_client.spawn(self.clone().hold_seal(
             seal,
             id,
@@ -126,8 +143,14 @@ impl QueueManager {
         let committed = timeout(NODE_TIMEOUT, wait_until_committed(&partition)).await;
         committed.ok_or_else(|| unavailable("the replicas of the queue do not answer"))?;
         let count_request = DispatcherRequest(key, QueueRequest::CountAll { for_deletion: true });
-        match self.handle_dispatcher_request(count_request, validity).await? {
-            QueueResponse::Counted(depth) => Ok(Sealed { depth, leader_epoch }),
+        match self
+            .handle_dispatcher_request(count_request, validity)
+            .await?
+        {
+            QueueResponse::Counted(depth) => Ok(Sealed {
+                depth,
+                leader_epoch,
+            }),
             _ => Err(incomplete_response()),
         }
     }
@@ -150,9 +173,13 @@ impl QueueManager {
         let ((topic, queue_id, partition_index), _) = id;
         let may_be_deleted = || {
             let image = self.node().image();
-            let partition =
-                image.topic_by_id(topic).and_then(|topic| topic.partition(partition_index));
-            image.topology().queue_of(topic).is_some_and(|queue| queue.id == queue_id)
+            let partition = image
+                .topic_by_id(topic)
+                .and_then(|topic| topic.partition(partition_index));
+            image
+                .topology()
+                .queue_of(topic)
+                .is_some_and(|queue| queue.id == queue_id)
                 && partition.is_some_and(|partition| {
                     partition.leader_epoch.0 == partition_at_epoch.leader_epoch
                 })
@@ -160,11 +187,17 @@ impl QueueManager {
 
         let deadline = Deadline::after(SEAL_TIMEOUT);
         while may_be_deleted() {
-            if timeout(SEAL_POLL_INTERVAL, &mut unseal_receiver).await.is_some() {
+            if timeout(SEAL_POLL_INTERVAL, &mut unseal_receiver)
+                .await
+                .is_some()
+            {
                 return;
             }
             if deadline.has_passed() {
-                let _ = self.node().submit(Operation::BumpLeaderEpoch(partition_at_epoch)).await;
+                let _ = self
+                    .node()
+                    .submit(Operation::BumpLeaderEpoch(partition_at_epoch))
+                    .await;
             }
         }
 
@@ -178,7 +211,10 @@ impl QueueManager {
 
 /// Waits until all records of a sealed partition are committed, so that a count includes them.
 async fn wait_until_committed(partition: &Partition) {
-    while partition.log_if_open().is_some_and(|log| partition.high_watermark() < log.log_end()) {
+    while partition
+        .log_if_open()
+        .is_some_and(|log| partition.high_watermark() < log.log_end())
+    {
         sleep(SEAL_POLL_INTERVAL).await;
     }
 }

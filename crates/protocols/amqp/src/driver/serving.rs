@@ -50,32 +50,52 @@ impl QueueManager {
         let link = self.node().link();
         link.serve(self, QueueManager::handle_dispatcher_request);
         link.serve(self, QueueManager::handle_seal);
-        link.serve(self, async |queue_manager: Arc<QueueManager>, request: Unseal, _| {
-            queue_manager.handle_unseal(&request);
-            Ok(())
-        });
+        link.serve(
+            self,
+            async |queue_manager: Arc<QueueManager>, request: Unseal, _| {
+                queue_manager.handle_unseal(&request);
+                Ok(())
+            },
+        );
         link.serve(self, QueueManager::handle_reserve_capacity);
-        link.serve(self, async |queue_manager: Arc<QueueManager>, request: ReleaseCapacity, _| {
-            queue_manager.handle_release_capacity(&request);
-            Ok(())
-        });
-        self.internal_client.router.serve(self, super::node_stats::handle_node_stats_request);
-        self.internal_client.router.serve(self, |queue_manager, replies| async move {
-            Ok(queue_manager.handle_direct_replies(replies))
-        });
+        link.serve(
+            self,
+            async |queue_manager: Arc<QueueManager>, request: ReleaseCapacity, _| {
+                queue_manager.handle_release_capacity(&request);
+                Ok(())
+            },
+        );
+        self.internal_client
+            .router
+            .serve(self, super::node_stats::handle_node_stats_request);
+        self.internal_client
+            .router
+            .serve(self, |queue_manager, replies| async move {
+                Ok(queue_manager.handle_direct_replies(replies))
+            });
     }
 
     /// Passes RabbitMQ direct replies to their consumer on this node, and responds with how many it has accepted. An empty list says that replies were lost, which cancels the consumer.
     fn handle_direct_replies(&self, DirectReplies(token, records): DirectReplies) -> QueueResponse {
-        let consumer = self.reply_consumers.lock().get(&token).and_then(Weak::upgrade);
-        let Some(consumer) = consumer else { return QueueResponse::UnknownConsumer };
+        let consumer = self
+            .reply_consumers
+            .lock()
+            .get(&token)
+            .and_then(Weak::upgrade);
+        let Some(consumer) = consumer else {
+            return QueueResponse::UnknownConsumer;
+        };
         if records.is_empty() {
             self.reply_consumers.lock().remove(&token);
             consumer.mark_replies_missed(token);
         }
-        let accepted =
-            records.into_iter().take_while(|record| consumer.deliver_reply(token, record.clone()));
-        QueueResponse::Updated { sent_count: accepted.count() as u64, ready_count: 0 }
+        let accepted = records
+            .into_iter()
+            .take_while(|record| consumer.deliver_reply(token, record.clone()));
+        QueueResponse::Updated {
+            sent_count: accepted.count() as u64,
+            ready_count: 0,
+        }
     }
 
     /// Passes a request to the dispatcher of a queue's partition on this node, and waits for its response. Counts and purges also cover the delayed messages, which the dispatcher does not see.
@@ -114,12 +134,19 @@ impl QueueManager {
             _ => (0, 0),
         };
 
-        send_to_dispatcher(&self, (topic, queue_id, partition_index), Some((request, responder)))?;
+        send_to_dispatcher(
+            &self,
+            (topic, queue_id, partition_index),
+            Some((request, responder)),
+        )?;
         // A fetch is a long poll, which ends with an empty response.
         let response = if is_fetch {
             timeout(TAKE_WAIT, response)
                 .await
-                .unwrap_or(Ok(QueueResponse::Fetched { epoch: 0, messages: Vec::new() }))
+                .unwrap_or(Ok(QueueResponse::Fetched {
+                    epoch: 0,
+                    messages: Vec::new(),
+                }))
         } else {
             response.await
         };
@@ -155,7 +182,14 @@ impl QueueManager {
             DelayedAction::Count => delays.delayed_backlog(&partition).await?,
             DelayedAction::Discard => delays.discard_delayed(&partition).await?,
         };
-        Ok((waiting.count, if queue.arguments.is_limited() { waiting.bytes } else { 0 }))
+        Ok((
+            waiting.count,
+            if queue.arguments.is_limited() {
+                waiting.bytes
+            } else {
+                0
+            },
+        ))
     }
 
     /// The node's background task for queues. After each change of the metadata, it closes all connections if the node was fenced or is cut off, starts the dispatchers that have work, and deletes the exclusive queues of ended connections.
@@ -192,15 +226,21 @@ impl QueueManager {
                 self.evictions.send_replace(Eviction::Lost);
             }
 
-            let current_policies =
-                image.topology().policies().chain(image.topology().operator_policies());
+            let current_policies = image
+                .topology()
+                .policies()
+                .chain(image.topology().operator_policies());
             let previous_policies =
                 std::mem::replace(&mut policies, current_policies.cloned().collect());
             let has_changed = previous_brokers != live_brokers || previous_policies != policies;
             start_and_wake_dispatchers(
                 &self,
                 &image,
-                if has_changed { WakeScope::All } else { WakeScope::DeletedQueues },
+                if has_changed {
+                    WakeScope::All
+                } else {
+                    WakeScope::DeletedQueues
+                },
             );
             let orphaned_queues = Vec::from_iter(
                 image
@@ -229,7 +269,11 @@ impl QueueManager {
             self.traffic.update_rates(node, self.now());
             sleep(MAINTENANCE_INTERVAL_MIN).await;
             timeout(
-                if is_unused { UNAVAILABLE_TIME_MAX } else { MAINTENANCE_INTERVAL_MAX },
+                if is_unused {
+                    UNAVAILABLE_TIME_MAX
+                } else {
+                    MAINTENANCE_INTERVAL_MAX
+                },
                 metadata_changes.changed(),
             )
             .await;
@@ -273,14 +317,18 @@ fn send_to_dispatcher(
     let mut slots = queue_manager.dispatchers.lock();
     // Under the lock, so that the count after a seal includes each consumer that has passed here.
     if matches!(request, Some((QueueRequest::Attach(_), _)))
-        && queue_manager.leader_partition(topic, partition_index)?.are_appends_blocked()
+        && queue_manager
+            .leader_partition(topic, partition_index)?
+            .are_appends_blocked()
     {
         return Err(unavailable("the queue is about to be deleted"));
     }
 
     let summary = match slots.get(&key) {
         Some(DispatcherSlot::Running(requests)) => {
-            return requests.send(request).map_err(|_| unavailable("the node stops"));
+            return requests
+                .send(request)
+                .map_err(|_| unavailable("the node stops"));
         }
         Some(DispatcherSlot::Idle(summary)) => Some(summary.clone()),
         None => None,
@@ -302,13 +350,24 @@ fn send_to_dispatcher(
     let summary = summary.filter(|summary| summary.leader_epoch == partition.leader_epoch());
 
     // A queue on an existing topic has to store where it begins, so that it can count what is deleted from there on.
-    let has_new_topic =
-        queue.owns_topic && queue_manager.node().image().topology().queue_starts(topic).is_none();
+    let has_new_topic = queue.owns_topic
+        && queue_manager
+            .node()
+            .image()
+            .topology()
+            .queue_starts(topic)
+            .is_none();
     let may_stay_idle = !needs_running_dispatcher(&queue)
         && (has_new_topic || queue.arguments.is_stream() || summary.is_some());
-    match (request, idle_ready_count(queue_manager, &partition, summary.as_ref())) {
+    match (
+        request,
+        idle_ready_count(queue_manager, &partition, summary.as_ref()),
+    ) {
         (Some((QueueRequest::Count { .. }, responder)), Some(ready)) if may_stay_idle => {
-            drop(responder.send(QueueResponse::Counted(Depth { ready, ..Depth::default() })));
+            drop(responder.send(QueueResponse::Counted(Depth {
+                ready,
+                ..Depth::default()
+            })));
         }
         (request, _) => {
             let (requests, inbox) = mpsc::unbounded_channel();
@@ -337,7 +396,10 @@ fn start_and_wake_dispatchers(
     let mut to_start = Vec::new();
     let mut slots = queue_manager.dispatchers.lock();
     slots.retain(|key @ (topic, queue_id, _), slot| {
-        let exists = image.topology().queue_of(*topic).is_some_and(|queue| queue.id == *queue_id);
+        let exists = image
+            .topology()
+            .queue_of(*topic)
+            .is_some_and(|queue| queue.id == *queue_id);
         match slot {
             DispatcherSlot::Running(requests) if wake_scope == WakeScope::All || !exists => {
                 drop(requests.send(None));
@@ -354,9 +416,17 @@ fn start_and_wake_dispatchers(
         true
     });
 
-    for queue in image.topology().queues().filter(|queue| needs_running_dispatcher(queue)) {
-        let partitions = (0..)
-            .zip(image.topic_by_id(queue.topic).into_iter().flat_map(|topic| &topic.partitions));
+    for queue in image
+        .topology()
+        .queues()
+        .filter(|queue| needs_running_dispatcher(queue))
+    {
+        let partitions = (0..).zip(
+            image
+                .topic_by_id(queue.topic)
+                .into_iter()
+                .flat_map(|topic| &topic.partitions),
+        );
         let leader_keys = partitions
             .filter(|(_, partition)| partition.leader == Some(queue_manager.node().id))
             .map(|(partition_index, _)| (queue.topic, queue.id, partition_index));
@@ -377,16 +447,24 @@ fn idle_ready_count(
     partition: &Partition,
     summary: Option<&IdleSummary>,
 ) -> Option<i64> {
-    if partition.closed_log_offsets().is_some_and(|(start, end)| start == end) {
+    if partition
+        .closed_log_offsets()
+        .is_some_and(|(start, end)| start == end)
+    {
         return Some(0);
     }
     let is_valid = |summary: &&IdleSummary| {
         summary.high_watermark == partition.high_watermark()
             && (summary.ready_count == 0
                 || partition.log_start() <= summary.first_unfinished_offset)
-            && summary.expires_ms.is_none_or(|ms| ms > queue_manager.internal_client.now_ms())
+            && summary
+                .expires_ms
+                .is_none_or(|ms| ms > queue_manager.internal_client.now_ms())
     };
     summary.filter(is_valid).map(|summary| {
-        summary.ready_count.min(summary.high_watermark - partition.log_start()).max(0)
+        summary
+            .ready_count
+            .min(summary.high_watermark - partition.log_start())
+            .max(0)
     })
 }

@@ -92,7 +92,10 @@ impl Dispatchers {
 /// Whether the queue needs a running dispatcher even without requests: for expiry, limits, dead letters or auto-delete.
 pub(crate) fn needs_running_dispatcher(queue: &Queue) -> bool {
     let queue_arguments = &queue.arguments;
-    queue_arguments.message_ttl_ms.or(queue_arguments.expires_ms).is_some()
+    queue_arguments
+        .message_ttl_ms
+        .or(queue_arguments.expires_ms)
+        .is_some()
         || queue_arguments.is_limited()
         || queue_arguments.dead_letter_exchange.is_some()
         || queue.was_consumed

@@ -98,7 +98,10 @@ impl EventCounters {
 
     fn snapshot(&self) -> MessageStats {
         let counts = self.counts.each_ref().map(|count| count.load(Relaxed));
-        MessageStats { counts, rates: self.last_sample.lock().rates }
+        MessageStats {
+            counts,
+            rates: self.last_sample.lock().rates,
+        }
     }
 
     /// Computes the rate of each event over the `seconds` since the last call.
@@ -119,10 +122,17 @@ fn add_to_counter<K: Ord + Clone>(
     event: MessageEvent,
     count: u64,
 ) {
-    let has_counters =
-        counters_by_key.read().get(key).map(|counters| counters.add(event, count)).is_some();
+    let has_counters = counters_by_key
+        .read()
+        .get(key)
+        .map(|counters| counters.add(event, count))
+        .is_some();
     if !has_counters {
-        counters_by_key.write().entry(key.clone()).or_default().add(event, count);
+        counters_by_key
+            .write()
+            .entry(key.clone())
+            .or_default()
+            .add(event, count);
     }
 }
 
@@ -143,7 +153,12 @@ impl VhostTraffic {
     /// Counts one message that a client has published to an exchange, and that was routed to `queues`.
     pub(crate) fn count_published(&self, exchange: &Exchange, queues: &[&Arc<Queue>]) {
         self.total.add(MessageEvent::Published, 1);
-        add_to_counter(&self.exchanges, &exchange.name.local, MessageEvent::Published, 1);
+        add_to_counter(
+            &self.exchanges,
+            &exchange.name.local,
+            MessageEvent::Published,
+            1,
+        );
         add_to_counter(
             &self.exchanges,
             &exchange.name.local,
@@ -162,7 +177,9 @@ impl VhostTraffic {
         let mut exchanges = self.exchanges.write();
         let image = node.image();
         exchanges.retain(|name, _| image.topology().exchange(vhost, name).is_some());
-        exchanges.values().for_each(|counters| counters.update_rates(seconds));
+        exchanges
+            .values()
+            .for_each(|counters| counters.update_rates(seconds));
         drop(exchanges);
 
         let mut queues = self.queues.write();
@@ -174,7 +191,9 @@ impl VhostTraffic {
             }
             queues.extend(old_queues.remove_entry(&queue.id));
         }
-        queues.values().for_each(|counters| counters.update_rates(seconds));
+        queues
+            .values()
+            .for_each(|counters| counters.update_rates(seconds));
     }
 }
 
@@ -191,12 +210,16 @@ impl Traffic {
         let traffic = self.vhosts.lock().get(vhost)?.clone();
         match subject {
             StatsSubject::Vhost(_) => Some(traffic.total.snapshot()),
-            StatsSubject::Queue(_, id) => {
-                traffic.queues.read().get(id).map(|counters| counters.snapshot())
-            }
-            StatsSubject::Exchange(name) => {
-                traffic.exchanges.read().get(&name.local).map(|counters| counters.snapshot())
-            }
+            StatsSubject::Queue(_, id) => traffic
+                .queues
+                .read()
+                .get(id)
+                .map(|counters| counters.snapshot()),
+            StatsSubject::Exchange(name) => traffic
+                .exchanges
+                .read()
+                .get(&name.local)
+                .map(|counters| counters.snapshot()),
         }
     }
 

@@ -31,11 +31,16 @@ impl ManagementRequest {
                     || vec![ADMINISTRATOR_TAG],
                     |caller| agent.user_tags(caller.name()),
                 );
-                Ok(json_ok(json!({ "name": agent.caller().name(), "tags": tags })))
+                Ok(json_ok(
+                    json!({ "name": agent.caller().name(), "tags": tags }),
+                ))
             }
             ("GET", ["users"]) => self.respond_with_page(agent.rabbitmq_users()?),
             ("GET", ["users", name]) => self.respond_or_not_found(
-                agent.rabbitmq_users()?.iter().find(|user| user["name"] == *name),
+                agent
+                    .rabbitmq_users()?
+                    .iter()
+                    .find(|user| user["name"] == *name),
             ),
             ("PUT", ["users", name]) => self.put_user(name).await,
             ("DELETE", ["users", name]) => self.delete_user(name).await,
@@ -55,7 +60,9 @@ impl ManagementRequest {
             }
             ("DELETE", ["permissions", vhost, user]) => {
                 find_permission(vhost, user)?.ok_or_else(not_found)?;
-                self.clear_permission(user, vhost).await.map(|()| no_content())
+                self.clear_permission(user, vhost)
+                    .await
+                    .map(|()| no_content())
             }
             _ => Err(unknown_route(method, path)),
         }
@@ -81,7 +88,11 @@ impl ManagementRequest {
     pub(super) fn list_permissions_of(&self, collection: &str, name: &str) -> Result<Response> {
         let mut permissions = self.agent.rabbitmq_permissions()?;
         permissions.retain(|permission| {
-            name == if collection == "users" { &permission.user } else { &permission.vhost }
+            name == if collection == "users" {
+                &permission.user
+            } else {
+                &permission.vhost
+            }
         });
         Ok(json_ok(permissions))
     }
@@ -144,7 +155,9 @@ impl ManagementRequest {
                 }]
             }
             (None, None) if self.body["password_hash"] == "" || self.body["password"] == "" => {
-                return Err(invalid("A user cannot be without a password. Delete it instead."));
+                return Err(invalid(
+                    "A user cannot be without a password. Delete it instead.",
+                ));
             }
             (None, None) if is_new => {
                 return Err(invalid("A new user needs password or password_hash."));
@@ -155,7 +168,9 @@ impl ManagementRequest {
             agent.change_policy(changes).await?;
         }
 
-        let tag_acls = parse_tags(&self.body).into_iter().flat_map(|tag| acls_for_tag(name, tag));
+        let tag_acls = parse_tags(&self.body)
+            .into_iter()
+            .flat_map(|tag| acls_for_tag(name, tag));
         self.replace_acls(self.agent.acls_for_user_tags(name), tag_acls.collect())
             .await
             .map(|()| created_or_no_content(is_new))
@@ -165,7 +180,10 @@ impl ManagementRequest {
     async fn delete_user(&self, name: &str) -> Result<Response> {
         self.agent.require(Action::Alter, Resource::CLUSTER)?;
         let policy = self.agent.gateway().guard().policy();
-        policy.users().get(name).ok_or_else(|| no_such("user", name))?;
+        policy
+            .users()
+            .get(name)
+            .ok_or_else(|| no_such("user", name))?;
         self.agent.delete_user(name).await?;
         Ok(no_content())
     }

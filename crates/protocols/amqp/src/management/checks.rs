@@ -22,7 +22,10 @@ struct CheckResult {
 
 impl From<Vec<String>> for CheckResult {
     fn from(reasons: Vec<String>) -> CheckResult {
-        CheckResult { reasons, fields: json!({}) }
+        CheckResult {
+            reasons,
+            fields: json!({}),
+        }
     }
 }
 
@@ -44,18 +47,25 @@ impl ManagementRequest {
     /// Runs the RabbitMQ health check that `path` names. A failure gets status 503 with its reasons. Every check also fails while this node cannot serve clients.
     pub(super) async fn run_health_check(&self, path: &[&str]) -> Result<Response> {
         let agent = &self.agent;
-        let CheckResult { mut reasons, mut fields } = match path {
+        let CheckResult {
+            mut reasons,
+            mut fields,
+        } = match path {
             ["alarms"] if agent.is_allowed(Action::Describe, Resource::CLUSTER) => {
                 let mut reasons = self.active_alarms(None).await;
                 reasons.extend(
-                    health::critical_findings(agent).await?.iter().map(ToString::to_string),
+                    health::critical_findings(agent)
+                        .await?
+                        .iter()
+                        .map(ToString::to_string),
                 );
                 reasons.into()
             }
             ["alarms"] => self.active_alarms(None).await.into(),
-            ["local-alarms"] => {
-                self.active_alarms(Some(&node_name(agent.gateway().node_id()))).await.into()
-            }
+            ["local-alarms"] => self
+                .active_alarms(Some(&node_name(agent.gateway().node_id())))
+                .await
+                .into(),
             ["virtual-hosts" | "is-in-service" | "ready-to-serve-clients"]
             | ["metadata-store", "initialized"]
             | ["metadata-store", "initialized", "with-data"] => Vec::new().into(),
@@ -71,7 +81,12 @@ impl ManagementRequest {
             ["port-listener", port] => self.check_port(port)?,
             ["protocol-listener", names] => self.check_protocols(names),
             ["certificate-expiration", count, unit] => self.check_certificates(count, unit)?.into(),
-            _ => return Err(unknown_route("GET", &[&["health", "checks"], path].concat())),
+            _ => {
+                return Err(unknown_route(
+                    "GET",
+                    &[&["health", "checks"], path].concat(),
+                ));
+            }
         };
         reasons.extend(agent.gateway().unavailable_reason().map(str::to_owned));
 
@@ -81,7 +96,10 @@ impl ManagementRequest {
         }
         fields["status"] = json!("failed");
         fields["reason"] = json!(reasons.join(" "));
-        Ok(http::response::json(StatusCode::SERVICE_UNAVAILABLE, &fields))
+        Ok(http::response::json(
+            StatusCode::SERVICE_UNAVAILABLE,
+            &fields,
+        ))
     }
 
     /// Returns a sentence for each disk or memory alarm of the node `name`, or (with `None`) of all nodes.
@@ -101,7 +119,11 @@ impl ManagementRequest {
     /// Returns a reason if this node has reached its limit of AMQP connections.
     fn check_connection_limit(&self) -> Vec<String> {
         let gateway = self.agent.gateway();
-        let open_count = gateway.connections().totals().get("amqp").map_or(0, |counts| counts.open);
+        let open_count = gateway
+            .connections()
+            .totals()
+            .get("amqp")
+            .map_or(0, |counts| counts.open);
         let files_max = monitor::process::open_files_max(gateway.env()).unwrap_or(usize::MAX);
         let (max, limit_name) =
             listeners::ConnectionLimits::for_amqp_and_stomp(&gateway.config(), files_max).total;
@@ -122,7 +144,10 @@ impl ManagementRequest {
                 .map(|listener| listener.address.port()),
         );
         if open_ports.contains(&port) {
-            return Ok(CheckResult { reasons: Vec::new(), fields: json!({ "port": port }) });
+            return Ok(CheckResult {
+                reasons: Vec::new(),
+                fields: json!({ "port": port }),
+            });
         }
 
         Ok(CheckResult {
@@ -142,8 +167,11 @@ impl ManagementRequest {
                 .iter()
                 .map(|listener| listener.protocol.clone()),
         );
-        let missing =
-            Vec::from_iter(requested.iter().filter(|protocol| !open_protocols.contains(protocol)));
+        let missing = Vec::from_iter(
+            requested
+                .iter()
+                .filter(|protocol| !open_protocols.contains(protocol)),
+        );
         if missing.is_empty() {
             return CheckResult {
                 reasons: Vec::new(),
@@ -175,6 +203,8 @@ impl ManagementRequest {
             .certificates()
             .iter()
             .any(|certificate| certificate.expires_ms <= until_ms);
-        Ok(Vec::from_iter(expires.then(|| "Certificates expiring".to_owned())))
+        Ok(Vec::from_iter(
+            expires.then(|| "Certificates expiring".to_owned()),
+        ))
     }
 }

@@ -39,7 +39,14 @@ fn connection_to_json(connection: &OpenConnection, client: Option<&ClientView>) 
         "recv_oct": connection.bytes_in, "recv_oct_details": { "rate": connection.bytes_in_per_second },
         "send_oct": connection.bytes_out, "send_oct_details": { "rate": connection.bytes_out_per_second },
     });
-    let Some(ClientView { handshake, channels, .. }) = client else { return json };
+    let Some(ClientView {
+        handshake,
+        channels,
+        ..
+    }) = client
+    else {
+        return json;
+    };
 
     json["user"] = json!(*handshake.user);
     json["protocol"] = json!(handshake.protocol);
@@ -80,8 +87,10 @@ pub(super) fn add_channel_details(consumer: &mut Json, client: &ClientView) {
     });
 
     let consumer_channel = client.channels.iter().find_map(|channel| {
-        let entry =
-            channel.consumers.iter().find(|candidate| consumer["consumer_tag"] == candidate.tag)?;
+        let entry = channel
+            .consumers
+            .iter()
+            .find(|candidate| consumer["consumer_tag"] == candidate.tag)?;
         Some((channel.channel_number, entry.is_exclusive))
     });
     if let Some((channel_number, is_exclusive)) = consumer_channel {
@@ -129,7 +138,9 @@ impl ManagementRequest {
     /// Lists the connections. `filter` has the name of a JSON field, and the value that it must have.
     pub(super) async fn list_connections(&self, filter: Option<(&str, &str)>) -> Result<Response> {
         self.agent.require_vhost_exists(
-            filter.filter(|(field, _)| *field == "vhost").map(|(_, vhost)| vhost),
+            filter
+                .filter(|(field, _)| *field == "vhost")
+                .map(|(_, vhost)| vhost),
         )?;
         let mut connections = self.connections_as_json().await?;
         connections
@@ -139,7 +150,10 @@ impl ManagementRequest {
 
     pub(super) async fn get_connection(&self, name: &str) -> Result<Response> {
         self.respond_or_not_found(
-            self.connections_as_json().await?.iter().find(|connection| connection["name"] == name),
+            self.connections_as_json()
+                .await?
+                .iter()
+                .find(|connection| connection["name"] == name),
         )
     }
 
@@ -152,7 +166,10 @@ impl ManagementRequest {
     pub(super) async fn close_user_connections(&self, user: &str) -> Result<Response> {
         self.agent.require(Action::Alter, Resource::CLUSTER)?;
         let open_connections = self.connections_as_json().await?;
-        for connection in open_connections.iter().filter(|connection| connection["user"] == user) {
+        for connection in open_connections
+            .iter()
+            .filter(|connection| connection["user"] == user)
+        {
             let name = connection["name"].as_str().unwrap_or_default();
             match connections::close(&self.agent, connection_id_in(name)).await {
                 Err(error) if !error.is(gateway::Kind::NotFound) => return Err(error.into()),
@@ -172,7 +189,10 @@ impl ManagementRequest {
 
     async fn find_client(&self, name: &str) -> Result<ClientView> {
         let ids = BTreeSet::from([connection_id_in(name).to_owned()]);
-        self.visible_clients(Some(ids)).await.pop().ok_or_else(not_found)
+        self.visible_clients(Some(ids))
+            .await
+            .pop()
+            .ok_or_else(not_found)
     }
 
     pub(super) async fn list_connection_channels(&self, name: &str) -> Result<Response> {
@@ -188,9 +208,16 @@ impl ManagementRequest {
 
 /// Builds a query for up to `limit` AMQP connections.
 pub(super) fn amqp_connection_query(limit: usize) -> ViewQuery {
-    ViewQuery { protocol: Some("amqp".to_owned()), limit: Some(limit), ..ViewQuery::default() }
+    ViewQuery {
+        protocol: Some("amqp".to_owned()),
+        limit: Some(limit),
+        ..ViewQuery::default()
+    }
 }
 
 fn channels_as_json(client: &ClientView) -> impl Iterator<Item = Json> {
-    client.channels.iter().map(move |view| channel_to_json(client, view))
+    client
+        .channels
+        .iter()
+        .map(move |view| channel_to_json(client, view))
 }

@@ -12,16 +12,18 @@ fn field_at_path<'a>(entry: &'a Json, path: &str) -> &'a Json {
 pub(super) fn select_columns(value: Json, columns: &str) -> Json {
     match value {
         _ if columns.is_empty() => value,
-        Json::Array(entries) => {
-            entries.into_iter().map(|entry| select_columns(entry, columns)).collect()
-        }
+        Json::Array(entries) => entries
+            .into_iter()
+            .map(|entry| select_columns(entry, columns))
+            .collect(),
         entry => {
             let mut selected = json!({});
             for path in columns.split(',').map(str::trim) {
                 let value = field_at_path(&entry, path);
                 if !value.is_null() {
-                    *path.split('.').fold(&mut selected, |parent, name| &mut parent[name]) =
-                        value.clone();
+                    *path
+                        .split('.')
+                        .fold(&mut selected, |parent, name| &mut parent[name]) = value.clone();
                 }
             }
             selected
@@ -53,9 +55,15 @@ mod tests {
         let queue =
             json!({ "name": "a", "vhost": "/", "stats": { "ack": 1, "details": { "rate": 2 } } });
 
-        let kept = select_columns(json!([queue]), "name, stats.details.rate,name.x,missing.too,");
+        let kept = select_columns(
+            json!([queue]),
+            "name, stats.details.rate,name.x,missing.too,",
+        );
 
-        assert_eq!(kept, json!([{ "name": "a", "stats": { "details": { "rate": 2 } } }]));
+        assert_eq!(
+            kept,
+            json!([{ "name": "a", "stats": { "details": { "rate": 2 } } }])
+        );
     }
 
     #[test]

@@ -94,8 +94,12 @@ fn delivery_to_json(
 impl ManagementRequest {
     /// Publishes the message in the request's body to an exchange, and responds with whether it was routed.
     pub(super) async fn publish(&self, vhost: &str, exchange: &str) -> Result<Response> {
-        let Publish { routing_key: key, payload, payload_encoding, properties: json_properties } =
-            parse_definition(self.body.clone())?;
+        let Publish {
+            routing_key: key,
+            payload,
+            payload_encoding,
+            properties: json_properties,
+        } = parse_definition(self.body.clone())?;
         let body = match &*payload_encoding {
             "base64" => BASE64_STANDARD.decode(payload).map_err(invalid)?,
             "string" | "" => payload.into_bytes(),
@@ -118,8 +122,11 @@ impl ManagementRequest {
             ..Properties::default()
         };
 
-        let mut longest_len =
-            headers.into_iter().flatten().map(|(name, _)| name.len()).fold(key.len(), usize::max);
+        let mut longest_len = headers
+            .into_iter()
+            .flatten()
+            .map(|(name, _)| name.len())
+            .fold(key.len(), usize::max);
         for (name, text) in string_properties(&mut properties) {
             *text = json_properties[name].as_str().map(str::as_bytes);
             longest_len = longest_len.max(text.map_or(0, <[u8]>::len));
@@ -138,7 +145,9 @@ impl ManagementRequest {
             body: &body,
             ..Message::default()
         };
-        Ok(json_ok(json!({ "routed": self.agent.publish_and_confirm(vhost, &message).await? })))
+        Ok(json_ok(
+            json!({ "routed": self.agent.publish_and_confirm(vhost, &message).await? }),
+        ))
     }
 
     /// Handles `POST /api/queues/VHOST/NAME/get`: takes messages from a queue, and settles them as `ackmode` says. Requeued messages do not count against a delivery limit.
@@ -171,7 +180,9 @@ impl ManagementRequest {
         let mut receiver = Receiver::new(connection, ConnectionWriter::default());
         for _ in 0..count {
             // `false`: the messages stay unsettled until `outcome` is applied below.
-            let Some((delivery, remaining)) = receiver.get(queue, false).await? else { break };
+            let Some((delivery, remaining)) = receiver.get(queue, false).await? else {
+                break;
+            };
             if messages.len() == GET_MESSAGES_MAX || bytes >= RECORDS_BYTES_MAX {
                 // A shorter response would look like the end of the queue.
                 receiver.settle(0..=u64::MAX, Outcome::Release, None);

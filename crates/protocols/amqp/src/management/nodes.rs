@@ -16,7 +16,10 @@ use crate::naming::node_name;
 /// Describes the listeners of all nodes in RabbitMQ's JSON.
 pub(super) fn listeners_as_json(processes: &BTreeMap<NodeId, ProcessStats>) -> Vec<Json> {
     let node_listeners = processes.iter().flat_map(|(node, process)| {
-        process.listeners.iter().map(move |listener| (*node, listener))
+        process
+            .listeners
+            .iter()
+            .map(move |listener| (*node, listener))
     });
     let entries = node_listeners.map(|(node, listener)| {
         let is_tls = listener.protocol.ends_with("/ssl") || listener.protocol == "https";
@@ -87,10 +90,15 @@ impl ManagementRequest {
     pub(super) async fn get_node_memory(&self, name: &str) -> Result<Response> {
         self.agent.require(Action::Describe, Resource::CLUSTER)?;
         let nodes = self.nodes_as_json().await;
-        let node = nodes.iter().find(|node| node["name"] == name).ok_or_else(not_found)?;
+        let node = nodes
+            .iter()
+            .find(|node| node["name"] == name)
+            .ok_or_else(not_found)?;
         let bytes = node
             .get("mem_used")
             .ok_or_else(|| Code::Unavailable.with_message("The node does not tell its memory."))?;
-        Ok(json_ok(json!({ "memory": { "strategy": "rss", "total": { "rss": bytes } } })))
+        Ok(json_ok(
+            json!({ "memory": { "strategy": "rss", "total": { "rss": bytes } } }),
+        ))
     }
 }

@@ -52,7 +52,11 @@ impl ManagementRequest {
                 });
                 limits_by_owner.retain(|owner, _| name.is_none_or(|name| owner == name));
 
-                let field = if scope == LimitScope::Vhost { "vhost" } else { "user" };
+                let field = if scope == LimitScope::Vhost {
+                    "vhost"
+                } else {
+                    "user"
+                };
                 let entries = limits_by_owner
                     .iter()
                     .map(|(owner, limits)| json!({ field: owner, "value": limits }));
@@ -74,12 +78,16 @@ impl ManagementRequest {
     ) -> Result<Response> {
         let agent = &self.agent;
         let policies = agent.list_operator_policies(path.first().copied())?;
-        let named_policy = policies.iter().find(|policy| path.get(1) == Some(&&*policy.name));
+        let named_policy = policies
+            .iter()
+            .find(|policy| path.get(1) == Some(&&*policy.name));
         match (method, path) {
             ("GET", [] | [_]) => Ok(self.respond_with_columns(json!(policies))),
             ("GET", [_, _]) => self.respond_or_not_found(named_policy),
             ("PUT", [vhost, name]) => {
-                agent.set_operator_policy(&self.parse_body_as_definition(vhost, name)?).await?;
+                agent
+                    .set_operator_policy(&self.parse_body_as_definition(vhost, name)?)
+                    .await?;
                 Ok(created_or_no_content(named_policy.is_none()))
             }
             ("DELETE", [vhost, name]) => {
@@ -117,14 +125,17 @@ impl ManagementRequest {
                     return Err(invalid("A topic permission needs an exchange."));
                 }
 
-                self.agent.set_parameter(new_permission.to_set_parameter()).await?;
+                self.agent
+                    .set_parameter(new_permission.to_set_parameter())
+                    .await?;
                 Ok(created_or_no_content(matching.is_empty()))
             }
             ("GET" | "DELETE", [_, _] | [_, _, _]) if matching.is_empty() => Err(not_found()),
             ("GET", [_, _] | [_, _, _]) => Ok(self.respond_with_columns(json!(matching))),
-            ("DELETE", [_, _] | [_, _, _]) => {
-                self.remove_topic_permissions(matching).await.map(|()| no_content())
-            }
+            ("DELETE", [_, _] | [_, _, _]) => self
+                .remove_topic_permissions(matching)
+                .await
+                .map(|()| no_content()),
             _ => Err(unknown_route(method, path)),
         }
     }
@@ -137,7 +148,11 @@ impl ManagementRequest {
     ) -> Result<Vec<TopicPermissionDefinition>> {
         let mut permissions = self.agent.topic_permissions()?;
         permissions.retain(|permission| {
-            name == if collection == "users" { &permission.user } else { &permission.vhost }
+            name == if collection == "users" {
+                &permission.user
+            } else {
+                &permission.vhost
+            }
         });
         Ok(permissions)
     }
@@ -162,7 +177,9 @@ impl ManagementRequest {
         permissions: Vec<TopicPermissionDefinition>,
     ) -> Result<()> {
         for permission in permissions {
-            self.agent.set_parameter(permission.to_remove_parameter()).await?;
+            self.agent
+                .set_parameter(permission.to_remove_parameter())
+                .await?;
         }
         Ok(())
     }
@@ -185,7 +202,9 @@ impl ManagementRequest {
                 acl.allows
                     && matches!(acl.action, Action::All | Action::Read | Action::Write)
                     && (acl.principal == principal || acl.principal == "User:*")
-                    && acl.amqp_pattern().is_none_or(|(acl_vhost, _)| acl_vhost == vhost)
+                    && acl
+                        .amqp_pattern()
+                        .is_none_or(|(acl_vhost, _)| acl_vhost == vhost)
             })
         };
 

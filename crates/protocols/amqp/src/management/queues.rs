@@ -77,8 +77,9 @@ impl ManagementRequest {
             .filter_map(|entry| entry.get_mut("consumer_details")?.as_array_mut());
         let mut consumers = Vec::new();
         for consumer in consumer_lists.flatten() {
-            let connection_id =
-                consumer.as_object_mut().and_then(|fields| fields.remove(CONNECTION_ID_FIELD));
+            let connection_id = consumer
+                .as_object_mut()
+                .and_then(|fields| fields.remove(CONNECTION_ID_FIELD));
             if let Some(Json::String(connection_id)) = connection_id {
                 consumers.push((connection_id, consumer));
             }
@@ -86,7 +87,10 @@ impl ManagementRequest {
 
         let clients = self
             .visible_clients(Some(
-                consumers.iter().map(|(connection_id, _)| connection_id.clone()).collect(),
+                consumers
+                    .iter()
+                    .map(|(connection_id, _)| connection_id.clone())
+                    .collect(),
             ))
             .await;
         let by_id = HashMap::<_, _>::from_iter(clients.iter().map(|client| (&client.id, client)));
@@ -103,7 +107,10 @@ impl ManagementRequest {
         let pending_entries = queues.into_iter().map(|queue| {
             self.queue_to_json(cluster_stats.topic(queue.topic).records_per_second, queue)
         });
-        stream::iter(Vec::from_iter(pending_entries)).buffered(LISTED_QUEUES_MAX).collect().await
+        stream::iter(Vec::from_iter(pending_entries))
+            .buffered(LISTED_QUEUES_MAX)
+            .collect()
+            .await
     }
 
     /// Describes queues with their counts, so that those can be summed. A queue that is deleted meanwhile has no counts, and is left out.
@@ -127,20 +134,32 @@ impl ManagementRequest {
         let mut json = json!(view.definition);
         let queue_type = queue.arguments.kind.name();
         let image = self.agent.gateway().image();
-        let leader = image.topic_by_id(queue.topic).and_then(|topic| topic.partition(0)?.leader);
+        let leader = image
+            .topic_by_id(queue.topic)
+            .and_then(|topic| topic.partition(0)?.leader);
 
         json["type"] = json!(queue_type);
         json["arguments"]["x-queue-type"] = json!(queue_type);
         json["exclusive"] = json!(view.is_exclusive);
         json["node"] = json!(leader.map(node_name));
         json["effective_policy_definition"] = json!(table_to_json(&queue.policy_definition()));
-        json["operator_policy"] =
-            json!(queue.operator_policy.as_ref().map(|policy| &*policy.name.local));
+        json["operator_policy"] = json!(
+            queue
+                .operator_policy
+                .as_ref()
+                .map(|policy| &*policy.name.local)
+        );
         json["policy"] = json!(view.policy);
-        json["state"] = json!(if view.depth.is_some() { "running" } else { "down" });
+        json["state"] = json!(if view.depth.is_some() {
+            "running"
+        } else {
+            "down"
+        });
         if queue.arguments.kind == QueueType::Quorum {
-            json["delivery_limit"] =
-                queue.arguments.delivery_limit.map_or_else(|| json!("unlimited"), Json::from);
+            json["delivery_limit"] = queue
+                .arguments
+                .delivery_limit
+                .map_or_else(|| json!("unlimited"), Json::from);
         }
 
         if let Some(depth) = view.depth {
@@ -155,8 +174,10 @@ impl ManagementRequest {
             json["messages_unacknowledged"] = json!(depth.unacknowledged);
             json["messages"] = json!(depth.ready + depth.unacknowledged);
             json["consumers"] = json!(depth.consumers.len());
-            json["consumer_details"] =
-                consumers.iter().map(|active| consumer_to_json(&queue, active)).collect();
+            json["consumer_details"] = consumers
+                .iter()
+                .map(|active| consumer_to_json(&queue, active))
+                .collect();
             json["message_stats"] = json!({
                 "publish_details": { "rate": publish_rate }, "deliver_get_details": { "rate": delivery_rate }, "ack_details": { "rate": settlement_rate },
             });
@@ -171,29 +192,36 @@ impl ManagementRequest {
                 .respond_with_page(self.queues_with_details(self.visible_queues(vhost)?).await);
         }
 
-        let (page_queues, respond) =
-            self.paginate(self.visible_queues(vhost)?, |queue| &queue.declaration.name.local)?;
+        let (page_queues, respond) = self.paginate(self.visible_queues(vhost)?, |queue| {
+            &queue.declaration.name.local
+        })?;
         Ok(respond(self.queues_with_details(page_queues).await))
     }
 
     /// Responds with one queue. An autoscaler would take a missing count as zero, so a queue that is down is an error here.
     pub(super) async fn get_queue(&self, vhost: &str, name: &str) -> Result<Response> {
-        let queue =
-            self.agent.connect_as_operator(vhost)?.authorized_queue(name, Action::Describe)?;
+        let queue = self
+            .agent
+            .connect_as_operator(vhost)?
+            .authorized_queue(name, Action::Describe)?;
         let running = self
             .queues_with_details(vec![queue])
             .await
             .pop()
             .filter(|entry| entry["state"] == "running");
-        running.map(|entry| self.respond_with_columns(entry)).ok_or_else(|| {
-            Code::Unavailable.with_message("The leader of the queue does not answer.")
-        })
+        running
+            .map(|entry| self.respond_with_columns(entry))
+            .ok_or_else(|| {
+                Code::Unavailable.with_message("The leader of the queue does not answer.")
+            })
     }
 
     pub(super) async fn list_consumers(&self, vhost: Option<&str>) -> Result<Response> {
         let queues = self.queues_with_details(self.visible_queues(vhost)?).await;
-        let consumers =
-            queues.iter().filter_map(|queue| queue["consumer_details"].as_array()).flatten();
+        let consumers = queues
+            .iter()
+            .filter_map(|queue| queue["consumer_details"].as_array())
+            .flatten();
         Ok(self.respond_with_sorted_list(consumers.cloned().collect()))
     }
 

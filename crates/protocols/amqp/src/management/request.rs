@@ -51,7 +51,12 @@ pub(super) fn json_ok(value: impl serde::Serialize) -> Response {
 
 /// An empty response: 201 if something was created, and otherwise 204.
 pub(super) fn created_or_no_content(is_new: bool) -> Response {
-    if is_new { StatusCode::CREATED } else { StatusCode::NO_CONTENT }.into_response()
+    if is_new {
+        StatusCode::CREATED
+    } else {
+        StatusCode::NO_CONTENT
+    }
+    .into_response()
 }
 
 pub(super) fn no_content() -> Response {
@@ -145,7 +150,11 @@ impl ManagementRequest {
                     "{OUT_OF_RANGE}: page begins at 1, and page_size is 1 to {PAGE_SIZE_MAX}"
                 )));
             }
-            items = items.into_iter().skip((page_number - 1) * page_size).take(page_size).collect();
+            items = items
+                .into_iter()
+                .skip((page_number - 1) * page_size)
+                .take(page_size)
+                .collect();
         }
 
         Ok((items, move |entries: Vec<Json>| match page_number {
@@ -169,6 +178,8 @@ impl ManagementRequest {
 }
 
 pub(super) fn unknown_route(method: &str, path: &[&str]) -> Error {
-    Code::NotFound
-        .with_message(format_args!("Walser does not serve {method} /api/{:.100}", path.join("/")))
+    Code::NotFound.with_message(format_args!(
+        "Walser does not serve {method} /api/{:.100}",
+        path.join("/")
+    ))
 }

@@ -25,10 +25,14 @@ const QUEUE_STATISTICS: [Statistic; 9] = [
     ("redeliver", &[MessageEvent::Redelivered]),
     ("ack", &[MessageEvent::Acknowledged]),
 ];
-const VHOST_ONLY_STATISTICS: [Statistic; 2] =
-    [("confirm", &[MessageEvent::Confirmed]), ("return_unroutable", &[MessageEvent::Returned])];
-const EXCHANGE_STATISTICS: [Statistic; 2] =
-    [("publish_in", &[MessageEvent::Published]), ("publish_out", &[MessageEvent::Routed])];
+const VHOST_ONLY_STATISTICS: [Statistic; 2] = [
+    ("confirm", &[MessageEvent::Confirmed]),
+    ("return_unroutable", &[MessageEvent::Returned]),
+];
+const EXCHANGE_STATISTICS: [Statistic; 2] = [
+    ("publish_in", &[MessageEvent::Published]),
+    ("publish_out", &[MessageEvent::Routed]),
+];
 
 fn put_statistic(stats: &mut Json, name: &str, count: u64, rate: f64) {
     stats[name] = json!(count);
@@ -51,10 +55,13 @@ fn message_stats_json<'a>(
 
 /// Builds RabbitMQ's `message_stats` for one or several virtual hosts.
 pub(super) fn vhost_message_stats_json(totals: &MessageStats) -> Json {
-    let mut stats =
-        message_stats_json(totals, QUEUE_STATISTICS.iter().chain(&VHOST_ONLY_STATISTICS));
-    let dropped =
-        totals.count(MessageEvent::Unroutable).saturating_sub(totals.count(MessageEvent::Returned));
+    let mut stats = message_stats_json(
+        totals,
+        QUEUE_STATISTICS.iter().chain(&VHOST_ONLY_STATISTICS),
+    );
+    let dropped = totals
+        .count(MessageEvent::Unroutable)
+        .saturating_sub(totals.count(MessageEvent::Returned));
     let rate =
         (totals.rate(MessageEvent::Unroutable) - totals.rate(MessageEvent::Returned)).max(0.0);
     put_statistic(&mut stats, "drop_unroutable", dropped, rate);
@@ -64,8 +71,12 @@ pub(super) fn vhost_message_stats_json(totals: &MessageStats) -> Json {
 impl ManagementRequest {
     /// Adds RabbitMQ's `message_stats` to each entry. `subjects` has the virtual host, queue or exchange of each. The statistics stay absent if a node does not respond.
     pub(super) async fn add_message_stats(&self, entries: &mut [Json], subjects: &[StatsSubject]) {
-        let totals_by_subject =
-            self.agent.queue_manager.cluster_message_stats(subjects).await.unwrap_or_default();
+        let totals_by_subject = self
+            .agent
+            .queue_manager
+            .cluster_message_stats(subjects)
+            .await
+            .unwrap_or_default();
         for ((entry, subject), totals) in entries.iter_mut().zip(subjects).zip(&totals_by_subject) {
             let stats = match subject {
                 StatsSubject::Vhost(_) => vhost_message_stats_json(totals),

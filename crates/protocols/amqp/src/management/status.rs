@@ -39,7 +39,10 @@ fn sum_fields(queues: &[&Json], fields: &[&str]) -> Json {
 }
 
 fn queue_totals(queues: &[&Json]) -> Json {
-    sum_fields(queues, &["messages", "messages_ready", "messages_unacknowledged"])
+    sum_fields(
+        queues,
+        &["messages", "messages_ready", "messages_unacknowledged"],
+    )
 }
 
 impl ManagementRequest {
@@ -59,12 +62,15 @@ impl ManagementRequest {
         }
 
         let rate = |name: &str| {
-            let rates =
-                queues.iter().filter_map(|queue| queue["message_stats"][name]["rate"].as_f64());
+            let rates = queues
+                .iter()
+                .filter_map(|queue| queue["message_stats"][name]["rate"].as_f64());
             // An empty sum is -0.0, which this addition turns into 0.0.
             json!({ "rate": rates.sum::<f64>() + 0.0 })
         };
-        let mut stats = totals.as_ref().map_or_else(|| json!({}), vhost_message_stats_json);
+        let mut stats = totals
+            .as_ref()
+            .map_or_else(|| json!({}), vhost_message_stats_json);
         add_missing_fields(
             &mut stats,
             json!({ "publish_details": rate("publish_details"), "deliver_get_details": rate("deliver_get_details") }),
@@ -84,22 +90,38 @@ impl ManagementRequest {
             "queue_totals": queue_totals(&queues),
             "message_stats": stats,
         });
-        add_missing_fields(&mut overview["object_totals"], sum_fields(&queues, &["consumers"]));
+        add_missing_fields(
+            &mut overview["object_totals"],
+            sum_fields(&queues, &["consumers"]),
+        );
 
         // Without totals, a node has not responded, so the count of channels would be too low.
         if totals.is_some() {
-            overview["object_totals"]["channels"] =
-                json!(clients.iter().map(|client| client.channels.len()).sum::<usize>());
+            overview["object_totals"]["channels"] = json!(
+                clients
+                    .iter()
+                    .map(|client| client.channels.len())
+                    .sum::<usize>()
+            );
         }
         Ok(self.respond_with_columns(overview))
     }
 
     /// Sums the message statistics of all virtual hosts that the caller may describe. `None` if a node does not respond.
     async fn total_message_stats(&self) -> Option<MessageStats> {
-        let subjects =
-            Vec::from_iter(self.agent.list_vhosts().into_iter().map(StatsSubject::Vhost));
+        let subjects = Vec::from_iter(
+            self.agent
+                .list_vhosts()
+                .into_iter()
+                .map(StatsSubject::Vhost),
+        );
         let mut sum = MessageStats::default();
-        for totals in self.agent.queue_manager.cluster_message_stats(&subjects).await? {
+        for totals in self
+            .agent
+            .queue_manager
+            .cluster_message_stats(&subjects)
+            .await?
+        {
             sum.add(&totals);
         }
         Some(sum)
@@ -147,8 +169,14 @@ mod tests {
         let counted = json!({ "messages": 500 });
         let leaderless = json!({ "name": "orders" });
 
-        assert_eq!(sum_fields(&[&counted, &counted], &["messages"]), json!({ "messages": 1000 }));
-        assert_eq!(sum_fields(&[&counted, &leaderless], &["messages"]), json!({}));
+        assert_eq!(
+            sum_fields(&[&counted, &counted], &["messages"]),
+            json!({ "messages": 1000 })
+        );
+        assert_eq!(
+            sum_fields(&[&counted, &leaderless], &["messages"]),
+            json!({})
+        );
         assert_eq!(sum_fields(&[], &["messages"]), json!({ "messages": 0 }));
     }
 }

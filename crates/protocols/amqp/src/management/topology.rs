@@ -23,7 +23,11 @@ const ESCAPED_CHARACTERS: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b'-'
 
 /// The exchange that a part of a path names.
 pub(super) fn exchange_name_from_path(name: &str) -> &str {
-    if name == DEFAULT_EXCHANGE_ALIAS { "" } else { name }
+    if name == DEFAULT_EXCHANGE_ALIAS {
+        ""
+    } else {
+        name
+    }
 }
 
 fn percent_encode(text: &str) -> String {
@@ -71,24 +75,33 @@ impl ManagementRequest {
             ("PUT", ["vhosts", name]) => self.put_vhost(name).await,
             ("DELETE", ["vhosts", name]) => self.delete_vhost(name).await,
 
-            ("GET", ["exchanges"] | ["exchanges", _]) => self
-                .respond_with_page(self.exchanges_with_stats(&agent.list_exchanges(vhost)?).await),
+            ("GET", ["exchanges"] | ["exchanges", _]) => self.respond_with_page(
+                self.exchanges_with_stats(&agent.list_exchanges(vhost)?)
+                    .await,
+            ),
             ("GET", ["exchanges", vhost, name]) => {
                 let existing = agent
                     .connect_as_operator(vhost)?
                     .authorized_exchange(exchange_name_from_path(name), Action::Describe)?;
                 self.respond_or_not_found(
-                    self.exchanges_with_stats(&[(&*existing).into()]).await.pop(),
+                    self.exchanges_with_stats(&[(&*existing).into()])
+                        .await
+                        .pop(),
                 )
             }
             ("PUT", ["exchanges", vhost, name]) => Ok(created_or_no_content(
-                agent.declare_exchange(&self.parse_body_as_definition(vhost, name)?).await?,
+                agent
+                    .declare_exchange(&self.parse_body_as_definition(vhost, name)?)
+                    .await?,
             )),
             ("DELETE", ["exchanges", vhost, name]) => {
                 let connection = agent.connect_as_operator(vhost)?;
                 connection.authorized_exchange(name, Action::Delete)?;
                 let if_unused = self.query.if_unused == "true";
-                let conditions = DeleteConditions { if_unused, ..DeleteConditions::NONE };
+                let conditions = DeleteConditions {
+                    if_unused,
+                    ..DeleteConditions::NONE
+                };
                 connection.delete_exchange(name, conditions).await?;
                 Ok(no_content())
             }
@@ -103,9 +116,18 @@ impl ManagementRequest {
             ("GET", ["exchanges", _, name, "bindings", "destination"]) => {
                 list_bindings(&|definition| leads_to(definition, "exchange", name))
             }
-            (_, ["bindings", vhost, "e", source, kind @ ("q" | "e"), destination, key @ ..])
-                if key.len() < 2 =>
-            {
+            (
+                _,
+                [
+                    "bindings",
+                    vhost,
+                    "e",
+                    source,
+                    kind @ ("q" | "e"),
+                    destination,
+                    key @ ..,
+                ],
+            ) if key.len() < 2 => {
                 let mut definition_json = self.body.clone();
                 definition_json["vhost"] = json!(vhost);
                 definition_json["source"] = json!(exchange_name_from_path(source));
@@ -124,19 +146,25 @@ impl ManagementRequest {
                 Ok(self.respond_with_columns(json!(agent.list_policies(vhost)?)))
             }
             ("GET", ["policies", _, name]) => self.respond_or_not_found(
-                agent.list_policies(vhost)?.iter().find(|policy| policy.name == *name),
+                agent
+                    .list_policies(vhost)?
+                    .iter()
+                    .find(|policy| policy.name == *name),
             ),
             ("PUT", ["policies", vhost, name]) => {
-                let is_new =
-                    agent.list_policies(Some(vhost))?.iter().all(|policy| policy.name != *name);
+                let is_new = agent
+                    .list_policies(Some(vhost))?
+                    .iter()
+                    .all(|policy| policy.name != *name);
                 Ok(agent
                     .set_policy(&self.parse_body_as_definition(vhost, name)?)
                     .await
                     .map(|_| created_or_no_content(is_new))?)
             }
-            ("DELETE", ["policies", vhost, name]) => {
-                Ok(agent.delete_policy(vhost, name).await.map(|()| no_content())?)
-            }
+            ("DELETE", ["policies", vhost, name]) => Ok(agent
+                .delete_policy(vhost, name)
+                .await
+                .map(|()| no_content())?),
 
             ("GET", ["definitions"] | ["definitions", _]) => {
                 Ok(json_ok(agent.export_definitions(vhost)?))
@@ -148,12 +176,16 @@ impl ManagementRequest {
 
     /// Describes exchanges in RabbitMQ's JSON, with their message statistics.
     async fn exchanges_with_stats(&self, definitions: &[ExchangeDefinition]) -> Vec<Json> {
-        let mut entries =
-            Vec::from_iter(definitions.iter().map(|definition| self.exchange_to_json(definition)));
+        let mut entries = Vec::from_iter(
+            definitions
+                .iter()
+                .map(|definition| self.exchange_to_json(definition)),
+        );
         let subjects = definitions.iter().map(|definition| {
             StatsSubject::Exchange(Name::new(&*definition.vhost, &*definition.name))
         });
-        self.add_message_stats(&mut entries, &Vec::from_iter(subjects)).await;
+        self.add_message_stats(&mut entries, &Vec::from_iter(subjects))
+            .await;
         entries
     }
 
@@ -161,7 +193,9 @@ impl ManagementRequest {
     fn exchange_to_json(&self, definition: &ExchangeDefinition) -> Json {
         let mut json = json!(definition);
         let image = self.agent.gateway().image();
-        let exchange = image.topology().exchange(&definition.vhost, &definition.name);
+        let exchange = image
+            .topology()
+            .exchange(&definition.vhost, &definition.name);
         if let Some(policy) = exchange.and_then(|exchange| exchange.policy.as_ref()) {
             json["policy"] = json!(*policy.name.local);
         }
@@ -171,15 +205,19 @@ impl ManagementRequest {
     /// The bindings of a virtual host, or of all. They include the implicit binding from the default exchange to each queue.
     fn bindings_with_implicit(&self, vhost: Option<&str>) -> Result<Vec<BindingDefinition>> {
         let implicit_bindings =
-            self.visible_queues(vhost)?.into_iter().map(|queue| BindingDefinition {
-                vhost: queue.declaration.name.host.to_string(),
-                source: String::new(),
-                destination: queue.declaration.name.local.to_string(),
-                destination_type: "queue".to_owned(),
-                routing_key: queue.declaration.name.local.to_string(),
-                arguments: Arguments::new(),
-            });
-        Ok(implicit_bindings.chain(self.agent.list_bindings(vhost)?).collect())
+            self.visible_queues(vhost)?
+                .into_iter()
+                .map(|queue| BindingDefinition {
+                    vhost: queue.declaration.name.host.to_string(),
+                    source: String::new(),
+                    destination: queue.declaration.name.local.to_string(),
+                    destination_type: "queue".to_owned(),
+                    routing_key: queue.declaration.name.local.to_string(),
+                    arguments: Arguments::new(),
+                });
+        Ok(implicit_bindings
+            .chain(self.agent.list_bindings(vhost)?)
+            .collect())
     }
 
     /// Lists, shows, adds or deletes the bindings between the source and the destination of `requested`. `key` is RabbitMQ's `properties_key`, which names one of them.
@@ -190,8 +228,12 @@ impl ManagementRequest {
         key: Option<&str>,
     ) -> Result<Response> {
         let endpoints = |definition: &BindingDefinition| {
-            [&definition.source, &definition.destination_type, &definition.destination]
-                .map(String::clone)
+            [
+                &definition.source,
+                &definition.destination_type,
+                &definition.destination,
+            ]
+            .map(String::clone)
         };
         let mut candidates = self.bindings_with_implicit(Some(&requested.vhost))?;
         candidates.retain(|definition| endpoints(definition) == endpoints(&requested));
@@ -207,10 +249,14 @@ impl ManagementRequest {
             .find(has_properties_key)
             .or_else(|| candidates.iter().find(has_plain_key));
         match (method, key) {
-            ("GET", None) => Ok(json_ok(Vec::from_iter(candidates.iter().map(binding_to_json)))),
+            ("GET", None) => Ok(json_ok(Vec::from_iter(
+                candidates.iter().map(binding_to_json),
+            ))),
             ("GET", Some(_)) => self.respond_or_not_found(named_binding.map(binding_to_json)),
             ("POST", None) => {
-                self.agent.set_binding(&requested, BindingChange::Bind).await?;
+                self.agent
+                    .set_binding(&requested, BindingChange::Bind)
+                    .await?;
                 let mut response = StatusCode::CREATED.into_response();
                 let key = percent_encode(&properties_key(&requested)).replace("%7E", "~");
                 http::response::set_header(
@@ -248,7 +294,14 @@ impl ManagementRequest {
         if is_new && agent.caller().is_user() && !agent.is_super_user(agent.caller().name()) {
             let [user, vhost, configure, write, read] =
                 [agent.caller().name(), host, ".*", ".*", ".*"].map(str::to_owned);
-            self.set_permission(&Permission { user, vhost, configure, write, read }).await?;
+            self.set_permission(&Permission {
+                user,
+                vhost,
+                configure,
+                write,
+                read,
+            })
+            .await?;
         }
 
         if let Some(description) = agent.changed_description(host, &self.body) {
@@ -265,15 +318,21 @@ impl ManagementRequest {
         }
 
         for queue in self.visible_queues(Some(vhost))? {
-            self.agent.delete_queue(vhost, &queue.declaration.name.local).await?;
+            self.agent
+                .delete_queue(vhost, &queue.declaration.name.local)
+                .await?;
         }
 
         self.agent.delete_vhost(vhost).await?;
-        for permission in permissions.iter().filter(|permission| permission.vhost == vhost) {
+        for permission in permissions
+            .iter()
+            .filter(|permission| permission.vhost == vhost)
+        {
             self.clear_permission(&permission.user, vhost).await?;
         }
 
-        self.remove_unneeded_topic_permissions(self.topic_permissions_of("vhosts", vhost)?).await?;
+        self.remove_unneeded_topic_permissions(self.topic_permissions_of("vhosts", vhost)?)
+            .await?;
         Ok(no_content())
     }
 
@@ -288,8 +347,13 @@ impl ManagementRequest {
             sections.retain(|name, _| {
                 ["parameters", "policies", "exchanges", "queues", "bindings"].contains(&&**name)
             });
-            let entries = sections.values_mut().filter_map(Json::as_array_mut).flatten();
-            entries.filter_map(Json::as_object_mut).for_each(|entry| _ = entry.remove("vhost"));
+            let entries = sections
+                .values_mut()
+                .filter_map(Json::as_array_mut)
+                .flatten();
+            entries
+                .filter_map(Json::as_object_mut)
+                .for_each(|entry| _ = entry.remove("vhost"));
         }
 
         let vhost = vhost.unwrap_or(broker::topology::DEFAULT_HOST);
@@ -297,8 +361,11 @@ impl ManagementRequest {
             let is_dry_run = mode == ImportMode::DryRun;
             let report = Box::pin(self.agent.import_definitions(&file, vhost, mode)).await?;
             if !report.refused.is_empty() {
-                let outcome =
-                    if is_dry_run { "Nothing was imported" } else { "The rest was imported" };
+                let outcome = if is_dry_run {
+                    "Nothing was imported"
+                } else {
+                    "The rest was imported"
+                };
                 return Err(invalid(format_args!(
                     "{outcome}. Refused: {}",
                     report.refused.join("; ")

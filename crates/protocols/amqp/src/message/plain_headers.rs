@@ -27,7 +27,10 @@ pub(super) fn plain_copies<'a>(
         .filter_map(|(name, value)| Some((name.into(), value?.into())));
     let table = properties.headers.into_iter().flatten();
     let user_headers = table.filter_map(|(name, value)| {
-        Some((record_header_name(str::from_utf8(name).ok()?), value.to_untyped_bytes()?))
+        Some((
+            record_header_name(str::from_utf8(name).ok()?),
+            value.to_untyped_bytes()?,
+        ))
     });
     standard_headers.chain(user_headers.take(COPIED_HEADERS_MAX))
 }
@@ -63,9 +66,11 @@ pub(super) fn copies_are_unchanged(record: &Record<'_>, properties: &Properties<
     let mut expected = plain_copies(properties);
     let mut actual = copies_in_record(record);
     actual.all(|(name, value)| {
-        expected.next().is_some_and(|(expected_name, expected_value)| {
-            expected_name == name && Some(&*expected_value) == value
-        })
+        expected
+            .next()
+            .is_some_and(|(expected_name, expected_value)| {
+                expected_name == name && Some(&*expected_value) == value
+            })
     }) && expected.next().is_none()
 }
 
@@ -105,12 +110,21 @@ pub(super) fn apply_edited_copies(
     let is_changed = |(name, _): &(&[u8], Value<'_>)| {
         str::from_utf8(name).is_ok_and(|name| changed_names.contains(&*record_header_name(name)))
     };
-    let unchanged_headers =
-        stored.headers.into_iter().flatten().filter(|header| !is_changed(header));
-    let table: TableBuilder =
-        unchanged_headers.chain(derived.headers.into_iter().flatten().filter(is_changed)).collect();
-    let current_value =
-        |name, stored, derived| if changed_names.contains(name) { derived } else { stored };
+    let unchanged_headers = stored
+        .headers
+        .into_iter()
+        .flatten()
+        .filter(|header| !is_changed(header));
+    let table: TableBuilder = unchanged_headers
+        .chain(derived.headers.into_iter().flatten().filter(is_changed))
+        .collect();
+    let current_value = |name, stored, derived| {
+        if changed_names.contains(name) {
+            derived
+        } else {
+            stored
+        }
+    };
     let properties = Properties {
         content_type: current_value(CONTENT_TYPE, stored.content_type, derived.content_type),
         correlation_id: current_value(

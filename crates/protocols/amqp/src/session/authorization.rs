@@ -30,7 +30,9 @@ impl AmqpAgent {
 
     /// Whether an ACL with a regular expression (a RabbitMQ permission) allows an action on a queue or an exchange.
     pub(crate) fn is_allowed_by_pattern(&self, action: Action, target: &AclTarget<'_>) -> bool {
-        self.amqp_permissions().allowing_pattern_acl(action, target).is_some()
+        self.amqp_permissions()
+            .allowing_pattern_acl(action, target)
+            .is_some()
             && !self.gateway().guard().is_revoked(self.caller())
     }
 
@@ -48,8 +50,11 @@ impl AmqpAgent {
             .map(|exchange| (exchange, policy_value("dead-letter-routing-key")));
         if let Some(key) = policy_value("dead-letter-routing-key") {
             // The arguments of any queue can name the exchange, and they win over the policy.
-            let subjects =
-                image.topology().parameters().topic_permissions().map(|(subject, _)| subject);
+            let subjects = image
+                .topology()
+                .parameters()
+                .topic_permissions()
+                .map(|(subject, _)| subject);
             for subject in subjects.filter(|subject| {
                 *subject.user == *self.caller().name() && *subject.exchange.host == *vhost
             }) {
@@ -68,7 +73,10 @@ impl AmqpAgent {
             match (exchange, key) {
                 ("", Some(queue)) => resources.push(queue_topic_name(vhost, queue)),
                 ("", None) => {
-                    let names = image.topology().queues().map(|queue| &queue.declaration.name);
+                    let names = image
+                        .topology()
+                        .queues()
+                        .map(|queue| &queue.declaration.name);
                     resources.extend(
                         names
                             .filter(|name| *name.host == *vhost)
@@ -88,8 +96,11 @@ impl AmqpAgent {
 
     /// Whether an ACL on the resource, or one with a pattern, allows an action on a queue or an exchange.
     pub(crate) fn is_allowed_on(&self, action: Action, target: &AclTarget<'_>) -> bool {
-        let by_acls =
-            || self.amqp_permissions().decide_by_acls(action, &target.resource).is_allowed();
+        let by_acls = || {
+            self.amqp_permissions()
+                .decide_by_acls(action, &target.resource)
+                .is_allowed()
+        };
         self.gateway().guard().permits_if(self.caller(), by_acls)
             || self.is_allowed_by_pattern(action, target)
     }
@@ -179,7 +190,12 @@ impl VhostConnection {
         if self.owns_generated_queue(queue) {
             Ok(())
         } else {
-            self.require_permission(Action::Write, "queue", queue, AclTarget::queue_as_destination)
+            self.require_permission(
+                Action::Write,
+                "queue",
+                queue,
+                AclTarget::queue_as_destination,
+            )
         }
     }
 
@@ -199,8 +215,10 @@ impl VhostConnection {
         }
 
         // A RabbitMQ permission (a pattern) does not cover the topics of other protocols.
-        let has_only_pattern_permission =
-            !agent.is_allowed(Action::Write, Resource::topic(&exchange_resource(self.vhost(), "")));
+        let has_only_pattern_permission = !agent.is_allowed(
+            Action::Write,
+            Resource::topic(&exchange_resource(self.vhost(), "")),
+        );
         for name in image
             .topology()
             .queues()
@@ -244,6 +262,9 @@ impl VhostConnection {
     pub(super) fn needs_amqp_only_topic(&self, queue: &str) -> bool {
         let topic = queue_topic_name(self.vhost(), queue);
         let is_ordinary_name = topic == queue && !queue.starts_with(GENERATED_NAME_PREFIX);
-        is_ordinary_name && !self.agent().is_allowed(Action::Create, Resource::topic(&topic))
+        is_ordinary_name
+            && !self
+                .agent()
+                .is_allowed(Action::Create, Resource::topic(&topic))
     }
 }

@@ -99,14 +99,23 @@ struct StoredCommit<'a> {
 
 /// The error of a commit whose outcome is unknown. Each protocol closes the connection for it.
 fn unknown_outcome_error(cause: &Error) -> Error {
-    Kind::TimedOut.error(format_args!("the outcome of the commit is unknown: {}", cause.message))
+    Kind::TimedOut.error(format_args!(
+        "the outcome of the commit is unknown: {}",
+        cause.message
+    ))
 }
 
 /// The error of a commit that has certainly failed. Unless a queue has rejected it, the client should try another node.
 fn rollback_error(cause: &Error) -> Error {
-    let kind =
-        if MissCause::is_permanent_rejection(cause) { cause.kind } else { Kind::Unavailable };
-    kind.error(format_args!("{}; the transaction is rolled back", cause.message))
+    let kind = if MissCause::is_permanent_rejection(cause) {
+        cause.kind
+    } else {
+        Kind::Unavailable
+    };
+    kind.error(format_args!(
+        "{}; the transaction is rolled back",
+        cause.message
+    ))
 }
 
 impl TransactionCommit {
@@ -136,7 +145,11 @@ impl TransactionCommit {
 
     /// Routes a message of the transaction, and adds it to the commit without storing it yet. Returns whether a queue will get it.
     pub async fn add(&mut self, message: &Message<'_>) -> Result<bool> {
-        if self.batches.last().is_none_or(|batch| !batch.has_capacity_for(message)) {
+        if self
+            .batches
+            .last()
+            .is_none_or(|batch| !batch.has_capacity_for(message))
+        {
             if let Some(full_batch) = self.batches.last() {
                 Kind::TooLarge.ensure(
                     self.memory.grow(BYTES_PER_COPY * full_batch.copy_count),
@@ -150,8 +163,9 @@ impl TransactionCommit {
 
         let last_index = self.batches.len() - 1;
         let publish_batch = &mut self.batches[last_index];
-        let is_routed =
-            route_into_batch(&self.connection, &self.write_flow, message, move |_| publish_batch)?;
+        let is_routed = route_into_batch(&self.connection, &self.write_flow, message, move |_| {
+            publish_batch
+        })?;
         if is_routed {
             self.routed_count += 1;
         } else {
@@ -190,7 +204,10 @@ impl TransactionCommit {
                 .await;
         }
 
-        queue_manager.register_bcc_secret().await.map_err(|error| rollback_error(&error))?;
+        queue_manager
+            .register_bcc_secret()
+            .await
+            .map_err(|error| rollback_error(&error))?;
 
         // Each list has one entry for each publish batch.
         let mut encoded_batches = Vec::new();
@@ -198,8 +215,12 @@ impl TransactionCommit {
         let mut indexes_by_partition = Vec::new();
         let mut replies = Vec::new();
         for publish_batch in publish_batches {
-            encoded_batches
-                .push(publish_batch.builder.build().map_err(|error| Kind::TooLarge.error(error))?);
+            encoded_batches.push(
+                publish_batch
+                    .builder
+                    .build()
+                    .map_err(|error| Kind::TooLarge.error(error))?,
+            );
             delayed_indexes.push(publish_batch.delayed_indexes);
             indexes_by_partition.push(publish_batch.indexes_by_partition);
             replies.push(publish_batch.direct_replies);
@@ -207,8 +228,10 @@ impl TransactionCommit {
 
         let records = Vec::from_iter(encoded_batches.iter().map(EncodedBatch::parse));
         let mut targets = BTreeMap::new();
-        for ((batch_records, delayed_indexes), indexes_by_partition) in
-            records.iter().zip(&delayed_indexes).zip(indexes_by_partition)
+        for ((batch_records, delayed_indexes), indexes_by_partition) in records
+            .iter()
+            .zip(&delayed_indexes)
+            .zip(indexes_by_partition)
         {
             for (key @ (_, partition), (queue, record_indexes)) in indexes_by_partition {
                 let target = targets
@@ -225,7 +248,9 @@ impl TransactionCommit {
         }
 
         if has_mandatory && targets.values().any(Option::is_none) {
-            return Err(rollback_error(&gateway::unavailable("a queue has just been deleted")));
+            return Err(rollback_error(&gateway::unavailable(
+                "a queue has just been deleted",
+            )));
         }
 
         let largest_batch_bytes = encoded_batches.iter().map(Bytes::len).max().unwrap_or(1);
@@ -242,7 +267,10 @@ impl TransactionCommit {
             .await
             .and_then(|()| receiver.require_settleable(settlements))
             .map_err(|error| rollback_error(&error))?;
-        let StoredCommit { transaction, recovery_checks } = plan.store().await?;
+        let StoredCommit {
+            transaction,
+            recovery_checks,
+        } = plan.store().await?;
         PUBLISHED.fetch_add(routed_count, Relaxed);
         DropReason::Unroutable
             .record_drops(unroutable_count, DropDetails::detail("in a transaction"));
@@ -269,7 +297,9 @@ impl TransactionCommit {
         let recovery_result = recovery_checks
             .iter()
             .try_for_each(|check| check.require_no_recovery_since(plan.queue_manager.node()));
-        settle_result.and(recovery_result).map_err(|error| unknown_outcome_error(&error))?;
+        settle_result
+            .and(recovery_result)
+            .map_err(|error| unknown_outcome_error(&error))?;
         Ok(memory)
     }
 }
@@ -299,7 +329,9 @@ async fn send_replies_or_cancel(
     }
 
     DropReason::Full.record_drops(record_indexes.len(), DropDetails::detail(QUEUE_FULL_DETAIL));
-    queue_manager.internal_client.spawn(cancel_requester(queue_manager.clone(), address));
+    queue_manager
+        .internal_client
+        .spawn(cancel_requester(queue_manager.clone(), address));
 }
 
 /// Tells the node of a direct-reply consumer that the consumer has missed replies, which cancels it. An empty list of replies says that. This retries until that node responds. A node that the cluster has fenced closes its connections by itself.
@@ -317,7 +349,9 @@ async fn cancel_requester(queue_manager: Arc<QueueManager>, address: ReplyAddres
 impl PartitionRecords<'_> {
     fn has_delay(&self, record_indexes: &[i32]) -> bool {
         !self.delayed_indexes.is_empty()
-            && record_indexes.iter().any(|index| self.delayed_indexes.binary_search(index).is_ok())
+            && record_indexes
+                .iter()
+                .any(|index| self.delayed_indexes.binary_search(index).is_ok())
     }
 }
 
@@ -328,9 +362,19 @@ impl<'a> TargetPartition<'a> {
         queue: Arc<Queue>,
         partition: i32,
     ) -> Option<TargetPartition<'a>> {
-        let topic = queue_manager.node().image().topic_by_id(queue.topic)?.clone();
+        let topic = queue_manager
+            .node()
+            .image()
+            .topic_by_id(queue.topic)?
+            .clone();
         let batch_bytes_max = queue_manager.batch_bytes_max(&topic);
-        Some(TargetPartition { queue, topic, partition, batch_bytes_max, batches: Vec::new() })
+        Some(TargetPartition {
+            queue,
+            topic,
+            partition,
+            batch_bytes_max,
+            batches: Vec::new(),
+        })
     }
 
     fn topic_partition(&self) -> TopicAndPartition {
@@ -339,7 +383,11 @@ impl<'a> TargetPartition<'a> {
 
     fn record_bytes(&self) -> usize {
         let bytes_of = |batch: &PartitionRecords<'_>| -> usize {
-            batch.record_indexes.iter().map(|index| batch.records.encoded_size(*index)).sum()
+            batch
+                .record_indexes
+                .iter()
+                .map(|index| batch.records.encoded_size(*index))
+                .sum()
         };
         self.batches.iter().map(bytes_of).sum()
     }
@@ -353,9 +401,14 @@ impl<'a> TargetPartition<'a> {
         for part in &self.batches {
             let mut record_indexes = &part.record_indexes[..];
             while !record_indexes.is_empty() {
-                let (batch, count) =
-                    part.records.build_sub_batch(record_indexes, self.batch_bytes_max)?;
-                append((batch, part.has_delay(&record_indexes[..count])), next_sequence).await?;
+                let (batch, count) = part
+                    .records
+                    .build_sub_batch(record_indexes, self.batch_bytes_max)?;
+                append(
+                    (batch, part.has_delay(&record_indexes[..count])),
+                    next_sequence,
+                )
+                .await?;
                 next_sequence = sequence::add(next_sequence, count.try_into().unwrap_or(i32::MAX));
                 record_indexes = &record_indexes[count..];
             }
@@ -364,7 +417,14 @@ impl<'a> TargetPartition<'a> {
     }
 
     fn fits_one_batch(&self) -> bool {
-        let [PartitionRecords { records, record_indexes, .. }] = &self.batches[..] else {
+        let [
+            PartitionRecords {
+                records,
+                record_indexes,
+                ..
+            },
+        ] = &self.batches[..]
+        else {
             return false;
         };
         records
@@ -381,18 +441,27 @@ impl<'a> CommitPlan<'a> {
     /// Returns `outcome`, but ignores a failure if the queue has been deleted meanwhile, unless a message is mandatory.
     fn ignore_if_deleted(&self, queue: &Queue, outcome: Result<()>) -> Result<()> {
         outcome.or_else(|error| {
-            if self.has_mandatory || self.queue_exists(queue) { Err(error) } else { Ok(()) }
+            if self.has_mandatory || self.queue_exists(queue) {
+                Err(error)
+            } else {
+                Ok(())
+            }
         })
     }
 
     /// Runs some work for several partitions at a time, until the first fails.
     async fn run_concurrently(&self, work: Vec<impl Future<Output = Result<()>>>) -> Result<()> {
-        stream::iter(work).buffer_unordered(self.concurrency).try_collect().await
+        stream::iter(work)
+            .buffer_unordered(self.concurrency)
+            .try_collect()
+            .await
     }
 
     /// Checks the limits of all target queues, so that a commit that one of them rejects writes nothing.
     async fn check_queue_limits(&self) -> Result<()> {
-        let targets_by_queue = self.targets.chunk_by(|one, other| one.queue.id == other.queue.id);
+        let targets_by_queue = self
+            .targets
+            .chunk_by(|one, other| one.queue.id == other.queue.id);
         let mut work = Vec::new();
         for targets in targets_by_queue {
             work.push(async move {
@@ -404,7 +473,12 @@ impl<'a> CommitPlan<'a> {
 
     /// Checks the size and length limits of one queue, reserves capacity there, and prepares its topic for delayed messages. `targets` are the queue's partitions.
     async fn prepare_queue(&self, targets: &[TargetPartition<'a>]) -> Result<()> {
-        let TargetPartition { queue, topic, batch_bytes_max, .. } = &targets[0];
+        let TargetPartition {
+            queue,
+            topic,
+            batch_bytes_max,
+            ..
+        } = &targets[0];
         let name = &queue.declaration.name;
         let mut has_delay = false;
         for part in targets.iter().flat_map(|target| &target.batches) {
@@ -421,11 +495,17 @@ impl<'a> CommitPlan<'a> {
             let parts = targets.iter().flat_map(|target| &target.batches);
             let sizes = parts
                 .flat_map(|part| {
-                    part.record_indexes.iter().map(|index| part.records.body_bytes(*index))
+                    part.record_indexes
+                        .iter()
+                        .map(|index| part.records.body_bytes(*index))
                 })
                 .collect();
             let reservation = self.queue_manager.reserve_capacity(queue, sizes).await?;
-            let rejected_count = reservation.message_fits.iter().filter(|fits| !**fits).count();
+            let rejected_count = reservation
+                .message_fits
+                .iter()
+                .filter(|fits| !**fits)
+                .count();
             DropReason::record_rejected_by_full_queue(rejected_count, name);
             Kind::Conflict.ensure(rejected_count == 0, format_args!("queue {name} is full"))?;
             self.reservations.lock().push(reservation);
@@ -470,21 +550,29 @@ impl<'a> CommitPlan<'a> {
             let write = |deadlines| {
                 producer.append_with_definite_rejection((topic, partition), batch, deadlines)
             };
-            write_flow.write((&topic.name, partition), write).await.map(drop)
+            write_flow
+                .write((&topic.name, partition), write)
+                .await
+                .map(drop)
         };
         let storing = async move {
             self.ignore_if_deleted(&target.queue, target.append_batches(append).await)
         };
 
         // Only a rejection proves that the batch is not stored.
-        self.run_concurrently(vec![storing]).await.map_err(|error| {
-            if MissCause::is_permanent_rejection(&error) {
-                rollback_error(&error)
-            } else {
-                unknown_outcome_error(&error)
-            }
-        })?;
-        Ok(StoredCommit { transaction: None, recovery_checks: self.snapshot_recovery_state() })
+        self.run_concurrently(vec![storing])
+            .await
+            .map_err(|error| {
+                if MissCause::is_permanent_rejection(&error) {
+                    rollback_error(&error)
+                } else {
+                    unknown_outcome_error(&error)
+                }
+            })?;
+        Ok(StoredCommit {
+            transaction: None,
+            recovery_checks: self.snapshot_recovery_state(),
+        })
     }
 
     /// Appends the commit's messages in a Kafka transaction. Retries if that is aborted through no fault of the messages, as after a failover.
@@ -494,8 +582,14 @@ impl<'a> CommitPlan<'a> {
         let timeout = self.attempt_timeout();
         loop {
             // An open transaction holds up the consumers of all its queues, so any wait for a partition comes before it.
-            self.wait_until_writable(attempt).await.map_err(|error| rollback_error(&error))?;
-            let partitions = self.targets.iter().map(TargetPartition::topic_partition).collect();
+            self.wait_until_writable(attempt)
+                .await
+                .map_err(|error| rollback_error(&error))?;
+            let partitions = self
+                .targets
+                .iter()
+                .map(TargetPartition::topic_partition)
+                .collect();
             // Two failures may be two failovers. More suggest that the time is too short.
             let timeout = COMMIT_TIMEOUT_MAX.min(timeout * (1 + attempt / 2));
             let cause = match transactor.begin(self.write_flow, partitions, timeout).await {
@@ -544,7 +638,9 @@ impl<'a> CommitPlan<'a> {
         let mut work = Vec::new();
         for target in &self.targets {
             if attempt > 0
-                || self.write_flow.has_full_or_failed_disk((&target.topic.name, target.partition))
+                || self
+                    .write_flow
+                    .has_full_or_failed_disk((&target.topic.name, target.partition))
             {
                 work.push(async move {
                     let topic_partition = target.topic_partition();

@@ -66,9 +66,15 @@ pub struct DeleteConditions {
 
 impl DeleteConditions {
     /// The deletion is unconditional.
-    pub const NONE: DeleteConditions = DeleteConditions { if_unused: false, if_empty: false };
+    pub const NONE: DeleteConditions = DeleteConditions {
+        if_unused: false,
+        if_empty: false,
+    };
     /// The deletion fails if the queue or the exchange is in use.
-    pub const IF_UNUSED: DeleteConditions = DeleteConditions { if_unused: true, if_empty: false };
+    pub const IF_UNUSED: DeleteConditions = DeleteConditions {
+        if_unused: true,
+        if_empty: false,
+    };
 }
 
 /// What happens to a binding.
@@ -141,16 +147,24 @@ impl AmqpAgent {
         self.require_node_available()?;
         let image = self.gateway().image();
         let node = self.gateway().node_id();
-        Kind::NotFound
-            .ensure(image.topology().has_host(vhost), format_args!("vhost {vhost} not found"))?;
+        Kind::NotFound.ensure(
+            image.topology().has_host(vhost),
+            format_args!("vhost {vhost} not found"),
+        )?;
 
         let owner = Owner {
             node,
             epoch: image.broker(node).map_or(-1, |broker| broker.epoch),
             token: self.gateway().env().random.next_u64(),
         };
-        let client = Arc::new(Client::new(vhost.into(), broker::activity::current_connection_id()));
-        self.queue_manager.connections.lock().insert(owner.token, client.clone());
+        let client = Arc::new(Client::new(
+            vhost.into(),
+            broker::activity::current_connection_id(),
+        ));
+        self.queue_manager
+            .connections
+            .lock()
+            .insert(owner.token, client.clone());
         Ok(VhostConnection(Arc::new(ConnectionState {
             write_flow: self.new_write_flow(),
             traffic: self.queue_manager.traffic.for_vhost(&client.vhost),
@@ -168,7 +182,11 @@ impl AmqpAgent {
 /// Unregisters the connection. The node's maintenance then deletes any exclusive queues that are left.
 impl Drop for ConnectionState {
     fn drop(&mut self) {
-        self.agent.queue_manager.connections.lock().remove(&self.owner.token);
+        self.agent
+            .queue_manager
+            .connections
+            .lock()
+            .remove(&self.owner.token);
     }
 }
 
@@ -207,14 +225,18 @@ impl VhostConnection {
         let vhost = self.vhost();
         let user = &self.0.client.handshake.get_or_init(|| handshake).user;
 
-        let reason = if let Some(max) =
-            self.queue_manager().exceeded_limit(Limit::HostConnections(vhost.clone())).await
+        let reason = if let Some(max) = self
+            .queue_manager()
+            .exceeded_limit(Limit::HostConnections(vhost.clone()))
+            .await
         {
             format!(
                 "access to vhost '{vhost}' refused for user '{user}': connection limit ({max}) is reached"
             )
-        } else if let Some(max) =
-            self.queue_manager().exceeded_limit(Limit::UserConnections(user.clone())).await
+        } else if let Some(max) = self
+            .queue_manager()
+            .exceeded_limit(Limit::UserConnections(user.clone()))
+            .await
         {
             format!(
                 "connection refused for user '{user}': user connection limit ({max}) is reached"
@@ -242,7 +264,10 @@ impl VhostConnection {
 
     /// The connection's id in the list of connections.
     pub(crate) fn id(&self) -> Option<String> {
-        self.0.client.connection_number.map(|number| format!("{}-{number}", self.0.owner.node))
+        self.0
+            .client
+            .connection_number
+            .map(|number| format!("{}-{number}", self.0.owner.node))
     }
 
     /// Records for the list of connections which exchange the client publishes to, or which queue behind the default exchange. A checksum avoids doing that again for every message to the same target.
@@ -253,7 +278,12 @@ impl VhostConnection {
         };
         let checksum =
             records::crc::crc32c_parts(&[name.as_bytes(), &[exchange.is_empty().into()]]);
-        if self.0.last_target_checksum.swap(checksum, Ordering::Relaxed) != checksum {
+        if self
+            .0
+            .last_target_checksum
+            .swap(checksum, Ordering::Relaxed)
+            != checksum
+        {
             broker::activity::record_topic_write(&resource_name(self.vhost(), name));
         }
     }
@@ -265,7 +295,12 @@ impl VhostConnection {
     /// Returns a future that ends when the node wants the connection closed.
     pub fn until_evicted(&self) -> impl Future<Output = Eviction> + Send + use<> {
         let mut evictions = self.0.evictions.clone();
-        async move { evictions.changed().await.map_or(Eviction::Stopping, |()| *evictions.borrow()) }
+        async move {
+            evictions
+                .changed()
+                .await
+                .map_or(Eviction::Stopping, |()| *evictions.borrow())
+        }
     }
 
     /// Returns a future that ends when the node or an operator wants the connection closed. Only the task of the connection may call this.
@@ -311,20 +346,33 @@ impl VhostConnection {
                 .topology()
                 .queues()
                 .filter(|queue| queue.declaration.owner == Some(self.0.owner));
-            self.queue_manager().delete_exclusive_queues(exclusive_queues.cloned().collect()).await;
+            self.queue_manager()
+                .delete_exclusive_queues(exclusive_queues.cloned().collect())
+                .await;
         }
     }
 
     /// Whether a queue exists. The client must not learn that without a permission on it.
     #[must_use]
     pub fn has_queue(&self, name: &str) -> bool {
-        self.agent().gateway().image().topology().queue(self.vhost(), name).is_some()
+        self.agent()
+            .gateway()
+            .image()
+            .topology()
+            .queue(self.vhost(), name)
+            .is_some()
     }
 
     /// Looks up a queue, and checks that the client may perform `action` on it. Another connection's exclusive queue is locked, except that an operator may describe it, and an administrator may change it.
     pub fn authorized_queue(&self, name: &str, action: Action) -> Result<Arc<Queue>> {
         self.require_on_queue(action, name)?;
-        let queue = self.agent().gateway().image().topology().queue(self.vhost(), name).cloned();
+        let queue = self
+            .agent()
+            .gateway()
+            .image()
+            .topology()
+            .queue(self.vhost(), name)
+            .cloned();
         let queue =
             queue.ok_or_else(|| TopologyError::not_found("queue", &self.qualified_name(name)))?;
         let may_override_lock = || {
@@ -332,7 +380,11 @@ impl VhostConnection {
                 && (action == Action::Describe
                     || self.agent().is_allowed(Action::Alter, Resource::CLUSTER))
         };
-        if queue.declaration.owner.is_none_or(|owner| owner == self.0.owner) || may_override_lock()
+        if queue
+            .declaration
+            .owner
+            .is_none_or(|owner| owner == self.0.owner)
+            || may_override_lock()
         {
             Ok(queue)
         } else {
@@ -343,8 +395,13 @@ impl VhostConnection {
     /// Looks up an exchange, and checks that the client may perform `action` on it.
     pub fn authorized_exchange(&self, name: &str, action: Action) -> Result<Arc<Exchange>> {
         self.require_on_exchange(action, name)?;
-        let exchange =
-            self.agent().gateway().image().topology().exchange(self.vhost(), name).cloned();
+        let exchange = self
+            .agent()
+            .gateway()
+            .image()
+            .topology()
+            .exchange(self.vhost(), name)
+            .cloned();
         Ok(exchange
             .ok_or_else(|| TopologyError::not_found("exchange", &self.qualified_name(name)))?)
     }
@@ -357,7 +414,8 @@ impl VhostConnection {
         request: TopologyRequest,
     ) -> Result<bool> {
         let image = self.agent().gateway().image();
-        self.change_topology_from(&image, operation, name, request).await
+        self.change_topology_from(&image, operation, name, request)
+            .await
     }
 
     /// Applies a change of the topology within the user's limits, unless `image` has it already. A real change is charged to the mutation quota, and audited as `operation` on `name`. Returns whether anything has changed.
@@ -369,13 +427,18 @@ impl VhostConnection {
         request: TopologyRequest,
     ) -> Result<bool> {
         self.agent().require_user_limit(&request)?;
-        let outcome =
-            self.queue_manager().change_topology_for(Some(self.agent()), image, request).await;
+        let outcome = self
+            .queue_manager()
+            .change_topology_for(Some(self.agent()), image, request)
+            .await;
         if !matches!(outcome, Ok(true)) {
             return outcome;
         }
-        self.agent().charge_quota_and_wait(QuotaKind::Mutations, 1).await;
-        self.agent().audit(operation, &self.qualified_name(name).to_string(), outcome)
+        self.agent()
+            .charge_quota_and_wait(QuotaKind::Mutations, 1)
+            .await;
+        self.agent()
+            .audit(operation, &self.qualified_name(name).to_string(), outcome)
     }
 
     /// Declares a queue for the client, with a generated name if it gives none. Returns the queue, and whether it is new.
@@ -383,12 +446,18 @@ impl VhostConnection {
         let gateway = self.agent().gateway();
         let mut name = new_queue.name.to_owned();
         if name.is_empty() {
-            name =
-                format!("{GENERATED_NAME_PREFIX}{}", broker::security::random_text(gateway.env()));
+            name = format!(
+                "{GENERATED_NAME_PREFIX}{}",
+                broker::security::random_text(gateway.env())
+            );
         }
 
         self.require_on_queue(Action::Create, &name)?;
-        let existing = gateway.image().topology().queue(self.vhost(), &name).cloned();
+        let existing = gateway
+            .image()
+            .topology()
+            .queue(self.vhost(), &name)
+            .cloned();
         let is_abandoned = match existing.filter(|queue| queue.declaration.is_auto_delete) {
             Some(queue) => Box::pin(self.has_outlasted_consumers(&queue)).await?,
             None => false,
@@ -415,8 +484,11 @@ impl VhostConnection {
             "Cannot declare a server-named queue for type rabbit_stream_queue",
         )?;
         if !exists
-            && let QueueArguments { dead_letter_exchange: Some(exchange), dead_letter_key, .. } =
-                QueueArguments::read(&declaration)?
+            && let QueueArguments {
+                dead_letter_exchange: Some(exchange),
+                dead_letter_key,
+                ..
+            } = QueueArguments::read(&declaration)?
         {
             // Dead letters are a way to read the queue. A server-named exclusive queue needs no ACL for that.
             if !(new_queue.name.is_empty() && new_queue.is_exclusive) {
@@ -425,22 +497,31 @@ impl VhostConnection {
             self.require_dead_letter_route(&exchange, dead_letter_key.as_deref())?;
         }
 
-        self.0.has_exclusive_queues.fetch_or(new_queue.is_exclusive, Ordering::Relaxed);
+        self.0
+            .has_exclusive_queues
+            .fetch_or(new_queue.is_exclusive, Ordering::Relaxed);
         let topic = queue_topic_name(self.vhost(), &name);
-        let existing_topic = if self.agent().is_allowed(Action::Read, Resource::topic(&topic)) {
+        let existing_topic = if self
+            .agent()
+            .is_allowed(Action::Read, Resource::topic(&topic))
+        {
             ExistingTopic::Adopt
         } else {
             ExistingTopic::Forbid
         };
         let id = gateway.env().random.next_u64();
         let mut request =
-            self.queue_manager().declare_queue_request(declaration, id, existing_topic)?;
+            self.queue_manager()
+                .declare_queue_request(declaration, id, existing_topic)?;
         if let TopologyRequest::DeclareQueue { topic, .. } = &mut request
             && self.needs_amqp_only_topic(&name)
         {
-            topic.configs.insert(broker::config::AMQP_ONLY.to_owned(), "true".to_owned());
+            topic
+                .configs
+                .insert(broker::config::AMQP_ONLY.to_owned(), "true".to_owned());
         }
-        self.change_topology_from(&image, "DeclareQueue", &name, request).await?;
+        self.change_topology_from(&image, "DeclareQueue", &name, request)
+            .await?;
         let queue = self.authorized_queue(&name, Action::Create)?;
         let is_new = queue.id == id;
 
@@ -478,7 +559,8 @@ impl VhostConnection {
 
     /// Checks that the client may send dead letters to an exchange, with this routing key or with their own.
     fn require_dead_letter_route(&self, exchange: &str, key: Option<&str>) -> Result<()> {
-        self.agent().require_forwarding_key(self.user(), &self.qualified_name(exchange), key)?;
+        self.agent()
+            .require_forwarding_key(self.user(), &self.qualified_name(exchange), key)?;
         match key {
             Some(queue) if exchange.is_empty() => self.require_publish_to_queue(queue),
             // Without a key of their own, dead letters can reach any queue through the default exchange.
@@ -489,7 +571,12 @@ impl VhostConnection {
     /// Counts the messages and the consumers of a queue. That restarts its `x-expires` timer, unless an operator asks.
     pub async fn count_messages(&self, queue: &Queue) -> Result<Depth> {
         self.queue_manager()
-            .sum_depth(queue, QueueRequest::Count { is_client_use: !self.0.is_operator })
+            .sum_depth(
+                queue,
+                QueueRequest::Count {
+                    is_client_use: !self.0.is_operator,
+                },
+            )
             .await
     }
 
@@ -499,26 +586,40 @@ impl VhostConnection {
         self.require_purge_permission(name)?;
         Kind::Invalid.ensure(
             !queue.arguments.is_stream(),
-            format_args!("queue.purge not supported by stream queues: {}", queue.declaration.name),
+            format_args!(
+                "queue.purge not supported by stream queues: {}",
+                queue.declaration.name
+            ),
         )?;
         let outcome = self
             .queue_manager()
             .sum_depth(&queue, QueueRequest::Purge)
             .await
             .map(|depth| depth.ready);
-        self.agent().audit("PurgeQueue", &queue.declaration.name.to_string(), outcome)
+        self.agent()
+            .audit("PurgeQueue", &queue.declaration.name.to_string(), outcome)
     }
 
     /// Deletes a queue, if it exists, with the flags of AMQP's `queue.delete`. Returns how many ready messages it had.
     pub async fn delete_queue(&self, name: &str, if_unused: bool, if_empty: bool) -> Result<i64> {
-        self.delete_queue_with(name, DeleteConditions { if_unused, if_empty }).await
+        self.delete_queue_with(
+            name,
+            DeleteConditions {
+                if_unused,
+                if_empty,
+            },
+        )
+        .await
     }
 
     /// Deletes a queue, if it exists, after storing its pending dead letters. Returns how many ready messages it had.
     ///
     /// With `conditions`, the queue is sealed against messages and consumers between the final check and the deletion.
     pub async fn delete_queue_with(&self, name: &str, conditions: DeleteConditions) -> Result<i64> {
-        let DeleteConditions { if_unused, if_empty } = conditions;
+        let DeleteConditions {
+            if_unused,
+            if_empty,
+        } = conditions;
         let queue = match self.authorized_queue(name, Action::Delete) {
             Err(error) if error.is(Kind::NotFound) => return Ok(0),
             queue => queue?,
@@ -529,8 +630,10 @@ impl VhostConnection {
                 !if_unused || depth.consumers.is_empty(),
                 format_args!("queue {name} in use"),
             )?;
-            Kind::Conflict
-                .ensure(!if_empty || depth.ready == 0, format_args!("queue {name} not empty"))
+            Kind::Conflict.ensure(
+                !if_empty || depth.ready == 0,
+                format_args!("queue {name} not empty"),
+            )
         };
 
         // This first check avoids sealing a queue that is in use. Without conditions, a deletion needs no leader.
@@ -542,7 +645,9 @@ impl VhostConnection {
         let count_request = if if_empty {
             QueueRequest::CountAll { for_deletion: true }
         } else {
-            QueueRequest::Count { is_client_use: false }
+            QueueRequest::Count {
+                is_client_use: false,
+            }
         };
         let depth = if has_leaders || is_conditional {
             zero_if_deleted(self.queue_manager().sum_depth(&queue, count_request).await)?
@@ -576,14 +681,19 @@ impl VhostConnection {
             )?
             .ready);
         }
-        delete(TopologyRequest::DeleteQueue(queue.topic, queue.id)).await.map(|_| depth.ready)
+        delete(TopologyRequest::DeleteQueue(queue.topic, queue.id))
+            .await
+            .map(|_| depth.ready)
     }
 
     fn has_leader(&self, queue: &Queue, partition: i32) -> bool {
         let topic = self.agent().gateway().topic_by_id(queue.topic);
         let index = partition.unsigned_abs();
         topic.is_ok_and(|topic| {
-            topic.partitions.get(index as usize).is_some_and(|partition| partition.leader.is_some())
+            topic
+                .partitions
+                .get(index as usize)
+                .is_some_and(|partition| partition.leader.is_some())
         })
     }
 
@@ -602,11 +712,20 @@ impl VhostConnection {
     /// Declares an exchange for the client. Returns whether it is new.
     pub async fn declare_exchange(&self, new_exchange: NewExchange<'_>) -> Result<bool> {
         let kind = ExchangeKind::from_name(new_exchange.kind).ok_or_else(|| {
-            Kind::Invalid.error(format_args!("unknown exchange type '{}'", new_exchange.kind))
+            Kind::Invalid.error(format_args!(
+                "unknown exchange type '{}'",
+                new_exchange.kind
+            ))
         })?;
         self.require_on_exchange(Action::Create, new_exchange.name)?;
 
-        let NewExchange { name, is_durable, is_auto_delete, is_internal, .. } = new_exchange;
+        let NewExchange {
+            name,
+            is_durable,
+            is_auto_delete,
+            is_internal,
+            ..
+        } = new_exchange;
         let exchange = Exchange {
             name: self.qualified_name(name),
             kind,
@@ -627,8 +746,12 @@ impl VhostConnection {
                 None,
             )?;
         }
-        self.change_topology("DeclareExchange", name, TopologyRequest::DeclareExchange(exchange))
-            .await
+        self.change_topology(
+            "DeclareExchange",
+            name,
+            TopologyRequest::DeclareExchange(exchange),
+        )
+        .await
     }
 
     /// Deletes an exchange, if it exists. Of the `conditions`, only `if_unused` applies to it.
@@ -660,7 +783,13 @@ impl VhostConnection {
             Target::Queue(name) => self
                 .authorized_queue(name, Action::Write)
                 .map(drop)
-                .or_else(|error| if error.is(Kind::NotFound) { Ok(()) } else { Err(error) })?,
+                .or_else(|error| {
+                    if error.is(Kind::NotFound) {
+                        Ok(())
+                    } else {
+                        Err(error)
+                    }
+                })?,
             Target::Exchange(name) => self.require_on_exchange(Action::Write, name)?,
         }
 
@@ -669,7 +798,8 @@ impl VhostConnection {
         if let Target::Exchange(name) = &target
             && change == BindingChange::Bind
         {
-            self.agent().require_forwarding_key(self.user(), &self.qualified_name(name), None)?;
+            self.agent()
+                .require_forwarding_key(self.user(), &self.qualified_name(name), None)?;
         }
 
         if let Some(selector) = arguments.get(SELECTOR_ARGUMENT) {
@@ -684,10 +814,12 @@ impl VhostConnection {
 
         match change {
             BindingChange::Bind => {
-                self.change_topology("Bind", source, TopologyRequest::Bind(binding)).await
+                self.change_topology("Bind", source, TopologyRequest::Bind(binding))
+                    .await
             }
             BindingChange::Unbind => {
-                self.change_topology("Unbind", source, TopologyRequest::Unbind(binding)).await
+                self.change_topology("Unbind", source, TopologyRequest::Unbind(binding))
+                    .await
             }
         }
     }
@@ -707,5 +839,11 @@ impl VhostConnection {
 
 /// The counts of a queue, which are zero if another client has deleted it meanwhile.
 fn zero_if_deleted(depth: Result<Depth>) -> Result<Depth> {
-    depth.or_else(|error| if error.is(Kind::NotFound) { Ok(Depth::default()) } else { Err(error) })
+    depth.or_else(|error| {
+        if error.is(Kind::NotFound) {
+            Ok(Depth::default())
+        } else {
+            Err(error)
+        }
+    })
 }

@@ -100,9 +100,16 @@ impl Publisher {
     /// The memory of the messages that are not stored yet.
     #[must_use]
     pub fn pending_bytes(&self) -> usize {
-        let waiting: usize =
-            self.waiting_batches.iter().map(|waiting| waiting.batch.memory_bytes()).sum();
-        waiting + self.in_flight_batch.as_ref().map_or(0, |storing| storing.bytes)
+        let waiting: usize = self
+            .waiting_batches
+            .iter()
+            .map(|waiting| waiting.batch.memory_bytes())
+            .sum();
+        waiting
+            + self
+                .in_flight_batch
+                .as_ref()
+                .map_or(0, |storing| storing.bytes)
     }
 
     /// Whether further messages should wait until some are stored.
@@ -130,7 +137,10 @@ impl Publisher {
         let sequence = self.last_sequence + 1;
         let is_routed =
             route_into_batch(&self.connection, write_flow, message, move |record_count| {
-                if waiting_batches.back().is_none_or(|last| !last.batch.has_capacity_for(message)) {
+                if waiting_batches
+                    .back()
+                    .is_none_or(|last| !last.batch.has_capacity_for(message))
+                {
                     waiting_batches.push_back(WaitingBatch {
                         batch: PublishBatch::for_client(write_flow.clone()),
                         sequences: Vec::new(),
@@ -162,8 +172,13 @@ impl Publisher {
     /// Fails if [`Publisher::publish`] would. A transaction can ask this when a message arrives.
     pub fn validate_message(&self, message: &Message<'_>) -> Result<()> {
         let image = self.connection.agent().gateway().image();
-        validate_and_authorize(&self.connection, &image, message, &message.parsed_properties())
-            .map(drop)
+        validate_and_authorize(
+            &self.connection,
+            &image,
+            message,
+            &message.parsed_properties(),
+        )
+        .map(drop)
     }
 
     /// Stores the published messages, one batch at a time. Ready with the outcome of each batch: up to which sequence number messages are done, and which of them were rejected. Pending while there is nothing to report.
@@ -173,12 +188,19 @@ impl Publisher {
         {
             let bytes = batch.memory_bytes();
             let result = Mutex::new(store_batch(self.connection.clone(), batch, bytes).boxed());
-            self.in_flight_batch = Some(InFlightBatch { result, sequences, bytes });
+            self.in_flight_batch = Some(InFlightBatch {
+                result,
+                sequences,
+                bytes,
+            });
         }
 
         let mut rejected = Vec::new();
         let mut error = None;
-        if let Some(InFlightBatch { result, sequences, .. }) = &mut self.in_flight_batch {
+        if let Some(InFlightBatch {
+            result, sequences, ..
+        }) = &mut self.in_flight_batch
+        {
             let result = ready!(result.get_mut().poll_unpin(context));
             rejected.extend(
                 result
@@ -188,8 +210,11 @@ impl Publisher {
             );
 
             // The misses that no full queue explains are direct replies.
-            let mut missed_replies =
-                result.missed.iter().filter(|copy| copy.cause == MissCause::Full).count();
+            let mut missed_replies = result
+                .missed
+                .iter()
+                .filter(|copy| copy.cause == MissCause::Full)
+                .count();
             for (queue, rejected_count) in &result.full_queues {
                 DropReason::record_rejected_by_full_queue(*rejected_count, &queue.declaration.name);
                 missed_replies = missed_replies.saturating_sub(*rejected_count);
@@ -223,7 +248,11 @@ impl Publisher {
                 .mandatory_sequences
                 .partition_point(|sequence| *sequence <= self.reported_sequence),
         );
-        Poll::Ready(PublishProgress { last_sequence: self.reported_sequence, rejected, error })
+        Poll::Ready(PublishProgress {
+            last_sequence: self.reported_sequence,
+            rejected,
+            error,
+        })
     }
 }
 
@@ -235,7 +264,10 @@ fn messages_without_queue(result: &StoreResult, sequences: &[u64]) -> impl Itera
             *has_queue.entry(*sequence).or_default() |= queue_exists;
         }
     }
-    has_queue.into_iter().filter(|(_, has_queue)| !has_queue).map(|(sequence, _)| sequence)
+    has_queue
+        .into_iter()
+        .filter(|(_, has_queue)| !has_queue)
+        .map(|(sequence, _)| sequence)
 }
 
 /// Builds the record header that names the publisher of a delayed message. That user's deny ACLs are checked again when the message is due. `None` on a broker without authentication.
@@ -252,7 +284,12 @@ fn author_header(
     };
     Some((
         records::stamps::AUTHOR_HEADER,
-        RecordAuthor::new(caller.principal_and_address(), caller.user_id(), destination).encode(),
+        RecordAuthor::new(
+            caller.principal_and_address(),
+            caller.user_id(),
+            destination,
+        )
+        .encode(),
     ))
 }
 
@@ -278,12 +315,17 @@ pub(crate) fn route_into_batch<'a>(
     )?;
     write_flow.require_not_fenced()?;
 
-    let reply_address =
-        if message.exchange.is_empty() { parse_reply_address(message.key) } else { None };
+    let reply_address = if message.exchange.is_empty() {
+        parse_reply_address(message.key)
+    } else {
+        None
+    };
     let mut queues = route_message(image.topology(), exchange, &keys, &properties, message.jms);
     let is_on_compacted_topic = |queue: &Queue| {
         !queue.owns_topic
-            && gateway.topic_config(queue.topic).is_some_and(|config| config.log.cleanup.compact)
+            && gateway
+                .topic_config(queue.topic)
+                .is_some_and(|config| config.log.cleanup.compact)
     };
     // The default exchange gives all messages of a queue the same record key.
     if message.exchange.is_empty()
@@ -314,14 +356,20 @@ pub(crate) fn route_into_batch<'a>(
         Some(_) => {
             let headers = |select_bcc: bool| -> TableBuilder {
                 let all_headers = properties.headers.into_iter().flatten();
-                all_headers.filter(|(name, _)| (*name == b"BCC") == select_bcc).collect()
+                all_headers
+                    .filter(|(name, _)| (*name == b"BCC") == select_bcc)
+                    .collect()
             };
             visible_headers = headers(false);
             let encrypt = || {
-                let encoded_bcc =
-                    Properties { headers: Some(headers(true).table()), ..Properties::default() }
-                        .encode();
-                connection.queue_manager().encrypt_bcc_keys(image.topology(), &encoded_bcc)
+                let encoded_bcc = Properties {
+                    headers: Some(headers(true).table()),
+                    ..Properties::default()
+                }
+                .encode();
+                connection
+                    .queue_manager()
+                    .encrypt_bcc_keys(image.topology(), &encoded_bcc)
             };
             encrypted = queues
                 .iter()
@@ -329,7 +377,10 @@ pub(crate) fn route_into_batch<'a>(
                 .then(encrypt)
                 .transpose()?;
             let encrypted_bcc = encrypted.as_deref();
-            let properties = Properties { headers: Some(visible_headers.table()), ..properties };
+            let properties = Properties {
+                headers: Some(visible_headers.table()),
+                ..properties
+            };
             message_without_bcc = Message {
                 properties: properties.encode().into(),
                 encrypted_bcc,
@@ -356,7 +407,9 @@ pub(crate) fn route_into_batch<'a>(
     let now = Timestamp(gateway.env().clock.latest_ms());
 
     if has_undelayed_target {
-        let author = message.due_ms.and_then(|_| author_header(connection, message));
+        let author = message
+            .due_ms
+            .and_then(|_| author_header(connection, message));
         let record_index = publish_batch.push_message(message, now, &properties, author.as_slice());
         if let Some(address) = reply_address {
             publish_batch.add_direct_reply(record_index, address);
@@ -376,7 +429,11 @@ pub(crate) fn route_into_batch<'a>(
 
     if let Some((target, key)) = mqtt_target {
         let record_index = publish_batch.push_message(
-            &Message { key: &key, due_ms: None, ..message.clone() },
+            &Message {
+                key: &key,
+                due_ms: None,
+                ..message.clone()
+            },
             now,
             &properties,
             &[],
@@ -453,7 +510,9 @@ fn validate_and_authorize<'a, 'b>(
     }
 
     for name in ["CC", "BCC"] {
-        let header_type = properties.header(name).map_or("array", |value| value.type_name());
+        let header_type = properties
+            .header(name)
+            .map_or("array", |value| value.type_name());
         Kind::Invalid.ensure(
             header_type == "array",
             format_args!(
@@ -462,8 +521,9 @@ fn validate_and_authorize<'a, 'b>(
         )?;
     }
 
-    if let Some((claimed, caller)) =
-        properties.user_id.zip(connection.agent().authenticated_caller())
+    if let Some((claimed, caller)) = properties
+        .user_id
+        .zip(connection.agent().authenticated_caller())
     {
         let claimed = String::from_utf8_lossy(claimed);
         let user = caller.name();
@@ -473,7 +533,9 @@ fn validate_and_authorize<'a, 'b>(
         )?;
     }
 
-    let exchange = image.topology().exchange(connection.vhost(), message.exchange);
+    let exchange = image
+        .topology()
+        .exchange(connection.vhost(), message.exchange);
     let exchange = exchange.ok_or_else(|| {
         TopologyError::not_found("exchange", &connection.qualified_name(message.exchange))
     })?;
@@ -513,8 +575,13 @@ async fn store_batch(
     publish_batch: PublishBatch,
     bytes: usize,
 ) -> StoreResult {
-    connection.agent().charge_quota_and_wait(QuotaKind::Produce, bytes).await;
-    let mut result = publish_batch.store(connection.queue_manager().clone()).await;
+    connection
+        .agent()
+        .charge_quota_and_wait(QuotaKind::Produce, bytes)
+        .await;
+    let mut result = publish_batch
+        .store(connection.queue_manager().clone())
+        .await;
     if !result.to_dead_letter.is_empty() {
         Box::pin(dead_letters::dead_letter_overflow(
             connection.queue_manager(),

@@ -72,7 +72,13 @@ impl Receiver {
     #[must_use]
     pub fn new(connection: VhostConnection, writer: ConnectionWriter) -> Receiver {
         let shared = Arc::new(SharedChannelState::new(connection.traffic().clone()));
-        Receiver { connection, writer, shared, get_subscriptions: Vec::new(), timer: None }
+        Receiver {
+            connection,
+            writer,
+            shared,
+            get_subscriptions: Vec::new(),
+            timer: None,
+        }
     }
 
     /// Returns a function that gives the channel's current consumers and counts, for monitoring.
@@ -139,12 +145,14 @@ impl Receiver {
             options,
             flow_control,
         ))?;
-        queue_manager.internal_client.spawn(partition_tasks::run_subscription(
-            self.connection.clone(),
-            self.shared.clone(),
-            id,
-            queue.clone(),
-        ));
+        queue_manager
+            .internal_client
+            .spawn(partition_tasks::run_subscription(
+                self.connection.clone(),
+                self.shared.clone(),
+                id,
+                queue.clone(),
+            ));
 
         let attach_result = self.wait_for(|state| state.attach_result(id)).await;
         if let Err(error) = attach_result.and_then(|result| result) {
@@ -189,7 +197,13 @@ impl Receiver {
             .reply_consumers
             .lock()
             .insert(token, Arc::<SharedChannelState>::downgrade(&self.shared));
-        Ok((id, format!("{DIRECT_REPLY_QUEUE}.{}.{token:032x}", queue_manager.node().id)))
+        Ok((
+            id,
+            format!(
+                "{DIRECT_REPLY_QUEUE}.{}.{token:032x}",
+                queue_manager.node().id
+            ),
+        ))
     }
 
     /// Ends a subscription, and waits until the dispatchers know. The client keeps the messages that it has, and gets those that are written.
@@ -200,12 +214,16 @@ impl Receiver {
 
     /// Sets the prefetch count or the credit of a subscription.
     pub fn set_flow_control(&mut self, id: SubscriptionId, flow_control: FlowControl) {
-        self.shared.lock().set_flow_control(id, flow_control, Phase::Active);
+        self.shared
+            .lock()
+            .set_flow_control(id, flow_control, Phase::Active);
     }
 
     /// Sets the credit of a subscription, and lets it use that only for the messages that are ready now. [`ReceiverEvent::Drained`] follows.
     pub fn drain(&mut self, id: SubscriptionId, flow_control: FlowControl) {
-        self.shared.lock().set_flow_control(id, flow_control, Phase::Draining);
+        self.shared
+            .lock()
+            .set_flow_control(id, flow_control, Phase::Draining);
     }
 
     /// Limits the messages of all subscriptions together that are not settled. Zero means no limit.
@@ -221,7 +239,13 @@ impl Receiver {
 
     /// Records activity on the queue's topic.
     fn record_read_activity(&self, queue: &broker::topology::Queue) {
-        if let Some(topic) = self.connection.agent().gateway().image().topic_by_id(queue.topic) {
+        if let Some(topic) = self
+            .connection
+            .agent()
+            .gateway()
+            .image()
+            .topic_by_id(queue.topic)
+        {
             broker::activity::record_topic_read(&topic.name);
         }
     }
@@ -233,34 +257,48 @@ impl Receiver {
         let queue = self.connection.authorized_queue(name, Action::Read)?;
         Kind::Invalid.ensure(
             !queue.arguments.is_stream(),
-            format_args!("basic.get not supported by stream queues: {}", queue.declaration.name),
+            format_args!(
+                "basic.get not supported by stream queues: {}",
+                queue.declaration.name
+            ),
         )?;
         self.record_read_activity(&queue);
 
-        let id = match self.get_subscriptions.iter().position(|getter| getter.queue_id == queue.id)
+        let id = match self
+            .get_subscriptions
+            .iter()
+            .position(|getter| getter.queue_id == queue.id)
         {
             Some(index) => self.get_subscriptions.remove(index).subscription,
             None => {
                 self.subscribe(
                     name,
-                    SubscriptionOptions { is_transient: true, ..SubscriptionOptions::default() },
+                    SubscriptionOptions {
+                        is_transient: true,
+                        ..SubscriptionOptions::default()
+                    },
                     FlowControl::Credit(0),
                 )
                 .await?
             }
         };
         if self.get_subscriptions.len() >= GETTERS_MAX {
-            self.shared.lock().stop_subscription(self.get_subscriptions.remove(0).subscription);
+            self.shared
+                .lock()
+                .stop_subscription(self.get_subscriptions.remove(0).subscription);
         }
 
         self.shared.lock().begin_get(id);
         let now = self.connection.queue_manager().now();
-        let result =
-            self.wait_for(|state| state.try_complete_get(id, now)).await.and_then(|result| result);
+        let result = self
+            .wait_for(|state| state.try_complete_get(id, now))
+            .await
+            .and_then(|result| result);
         match &result {
-            Ok(_) => self
-                .get_subscriptions
-                .push(GetSubscription { queue_id: queue.id, subscription: id }),
+            Ok(_) => self.get_subscriptions.push(GetSubscription {
+                queue_id: queue.id,
+                subscription: id,
+            }),
             Err(_) => self.shared.lock().stop_subscription(id),
         }
 
@@ -270,7 +308,9 @@ impl Receiver {
                 Some(_) if no_ack => Counted::FetchedWithoutAck,
                 Some(_) => Counted::Fetched,
             };
-            self.connection.traffic().count_for_queue(Some(&queue), event, 1);
+            self.connection
+                .traffic()
+                .count_for_queue(Some(&queue), event, 1);
         }
 
         if let Ok(Some((delivery, _))) = &result {
@@ -296,7 +336,8 @@ impl Receiver {
     /// Records that the last frame of the last delivery is written. Callers do so before they write anything else.
     pub fn mark_delivery_written(&self) {
         self.shared.lock().mark_delivery_written(|| {
-            self.writer.record_delivery_end(&self.connection.queue_manager().no_ack_socket_token)
+            self.writer
+                .record_delivery_end(&self.connection.queue_manager().no_ack_socket_token)
         });
     }
 
@@ -319,7 +360,9 @@ impl Receiver {
         let _ = state.register_waker::<()>(context);
         self.settle_sent_deliveries(&mut state, context);
         while state.may_have_buffered || state.has_unsettled() {
-            let timer = self.timer.get_or_insert_with(|| Timer::at(Deadline::after(STALL_TIME)));
+            let timer = self
+                .timer
+                .get_or_insert_with(|| Timer::at(Deadline::after(STALL_TIME)));
             if timer.poll(context).is_pending() {
                 break;
             }
@@ -328,8 +371,9 @@ impl Receiver {
             state.pause_stalled_subscriptions();
             let now = self.connection.queue_manager().now();
             let default_timeout = gateway.config().amqp.consumer_timeout;
-            if let Some(ms) =
-                state.exceeded_ack_timeout(now, default_timeout).map(|timeout| timeout.as_millis())
+            if let Some(ms) = state
+                .exceeded_ack_timeout(now, default_timeout)
+                .map(|timeout| timeout.as_millis())
             {
                 return Err(Kind::Conflict.error(format_args!("delivery acknowledgement timed out. Timeout value used: {ms} ms. The settings are x-consumer-timeout and amqp.consumer.timeout.ms")));
             }
@@ -396,14 +440,17 @@ impl Receiver {
             lost_before
         };
         self.wait_for(|state| {
-            state.is_flushed().then(|| state.require_no_lost_settlements(lost_before))
+            state
+                .is_flushed()
+                .then(|| state.require_no_lost_settlements(lost_before))
         })
         .await?
     }
 
     /// Waits until the dispatchers have all settlements so far.
     pub async fn flush(&mut self) -> Result<()> {
-        self.wait_for(|state| state.is_flushed().then(|| state.has_unflushed = false)).await
+        self.wait_for(|state| state.is_flushed().then(|| state.has_unflushed = false))
+            .await
     }
 
     /// Whether the client has settled, fetched or cancelled anything since the last flush.
@@ -437,7 +484,11 @@ impl Receiver {
         poll_fn(|context| {
             let mut state = self.shared.lock();
             self.settle_sent_deliveries(&mut state, context);
-            if state.has_unsent() { Poll::Pending } else { Poll::Ready(()) }
+            if state.has_unsent() {
+                Poll::Pending
+            } else {
+                Poll::Ready(())
+            }
         })
         .await;
         self.wait_for(|state| {

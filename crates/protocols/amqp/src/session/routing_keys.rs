@@ -10,8 +10,12 @@ impl AmqpAgent {
     /// Logs that a RabbitMQ topic permission has denied a routing key, and returns the error for the client.
     fn routing_key_denied(&self, user: &str, verb: &str, key: &str, exchange: &Name) -> Error {
         let resource = format!("topic '{key}' in exchange {exchange}");
-        self.gateway().guard().audit_denial(self.caller(), verb, &resource, "a topic permission");
-        Kind::Denied.error(format_args!("{verb} access to {resource} refused for user '{user}'"))
+        self.gateway()
+            .guard()
+            .audit_denial(self.caller(), verb, &resource, "a topic permission");
+        Kind::Denied.error(format_args!(
+            "{verb} access to {resource} refused for user '{user}'"
+        ))
     }
 
     /// Fails unless a user's RabbitMQ topic permission, if it has one, lets the broker forward messages to an exchange: as dead letters, through a binding, or as to an alternate exchange. Without a fixed `key`, those messages can have any routing key.
@@ -22,12 +26,18 @@ impl AmqpAgent {
         key: Option<&str>,
     ) -> Result<()> {
         let image = self.gateway().image();
-        let Some(permission) = image.topology().parameters().topic_permission(user, exchange)
+        let Some(permission) = image
+            .topology()
+            .parameters()
+            .topic_permission(user, exchange)
         else {
             return Ok(());
         };
 
-        if key.map_or_else(|| permission.may_write_all(), |key| permission.may_write(key)) {
+        if key.map_or_else(
+            || permission.may_write_all(),
+            |key| permission.may_write(key),
+        ) {
             Ok(())
         } else {
             Err(self.routing_key_denied(user, "write", key.unwrap_or("#"), exchange))
@@ -43,8 +53,12 @@ impl VhostConnection {
         exchange: &Exchange,
         keys: &[&str],
     ) -> Result<()> {
-        let permission = topology.parameters().topic_permission(self.user(), &exchange.name);
-        let Some(permission) = permission else { return Ok(()) };
+        let permission = topology
+            .parameters()
+            .topic_permission(self.user(), &exchange.name);
+        let Some(permission) = permission else {
+            return Ok(());
+        };
         if exchange.routing_type() != ExchangeKind::Topic {
             return Ok(());
         }
@@ -52,7 +66,9 @@ impl VhostConnection {
         match keys.iter().find(|key| !permission.may_write(key)) {
             None => Ok(()),
             Some(key) => {
-                Err(self.agent().routing_key_denied(self.user(), "write", key, &exchange.name))
+                Err(self
+                    .agent()
+                    .routing_key_denied(self.user(), "write", key, &exchange.name))
             }
         }
     }
@@ -66,10 +82,14 @@ impl VhostConnection {
         let may_be_topic_exchange =
             exchange.is_none_or(|exchange| exchange.routing_type() == ExchangeKind::Topic);
 
-        match image.topology().parameters().topic_permission(self.user(), &source) {
-            Some(permission) if may_be_topic_exchange && !permission.may_read(key) => {
-                Err(self.agent().routing_key_denied(self.user(), "read", key, &source))
-            }
+        match image
+            .topology()
+            .parameters()
+            .topic_permission(self.user(), &source)
+        {
+            Some(permission) if may_be_topic_exchange && !permission.may_read(key) => Err(self
+                .agent()
+                .routing_key_denied(self.user(), "read", key, &source)),
             _ => Ok(()),
         }
     }

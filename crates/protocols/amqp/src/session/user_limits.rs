@@ -30,14 +30,17 @@ impl AmqpAgent {
             Target::Queue(name) => [Action::Write, Action::Create].into_iter().any(|action| {
                 self.is_allowed_on(action, &AclTarget::queue(&binding.source.host, name))
             }),
-            Target::Exchange(name) => {
-                self.is_allowed_on(Action::Write, &AclTarget::exchange(&binding.source.host, name))
-            }
+            Target::Exchange(name) => self.is_allowed_on(
+                Action::Write,
+                &AclTarget::exchange(&binding.source.host, name),
+            ),
         };
 
         let (kind, usage, count_for_user): (_, _, &dyn Fn() -> usize) = match request {
             TopologyRequest::DeclareQueue { declaration, .. }
-                if topology.queue(&declaration.name.host, &declaration.name.local).is_none() =>
+                if topology
+                    .queue(&declaration.name.host, &declaration.name.local)
+                    .is_none() =>
             {
                 ("queues", queue_usage, &|| {
                     topology
@@ -47,7 +50,9 @@ impl AmqpAgent {
                 })
             }
             TopologyRequest::DeclareExchange(exchange)
-                if topology.exchange(&exchange.name.host, &exchange.name.local).is_none() =>
+                if topology
+                    .exchange(&exchange.name.host, &exchange.name.local)
+                    .is_none() =>
             {
                 ("exchanges", exchange_usage, &|| {
                     topology

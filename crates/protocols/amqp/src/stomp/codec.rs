@@ -79,8 +79,16 @@ impl FrameSplitter {
         input: &mut InputBuffer,
         body_bytes_max: usize,
     ) -> Result<Option<Bytes>, Error> {
-        input.take(input.bytes().iter().take_while(|byte| matches!(byte, b'\r' | b'\n')).count());
-        let Some(len) = self.frame_len(input.bytes(), body_bytes_max)? else { return Ok(None) };
+        input.take(
+            input
+                .bytes()
+                .iter()
+                .take_while(|byte| matches!(byte, b'\r' | b'\n'))
+                .count(),
+        );
+        let Some(len) = self.frame_len(input.bytes(), body_bytes_max)? else {
+            return Ok(None);
+        };
         Ok(input.take(len))
     }
 
@@ -100,8 +108,9 @@ impl FrameSplitter {
                 format_args!("The headers take more than {HEAD_BYTES_MAX} bytes."),
             )?;
 
-            let has_nul =
-                head.get(self.searched_len..).is_some_and(|unsearched| unsearched.contains(&0));
+            let has_nul = head
+                .get(self.searched_len..)
+                .is_some_and(|unsearched| unsearched.contains(&0));
             require(
                 !has_nul,
                 PARSE_ERROR,
@@ -120,7 +129,9 @@ impl FrameSplitter {
             ));
         }
 
-        let Some((head_size, content_length)) = self.lengths else { return Ok(None) };
+        let Some((head_size, content_length)) = self.lengths else {
+            return Ok(None);
+        };
         let body_len = content_length.or_else(|| {
             Some(
                 self.searched_len + memchr::memchr(0, bytes.get(self.searched_len..)?)? - head_size,
@@ -142,16 +153,21 @@ impl FrameSplitter {
             return Ok(None);
         };
 
-        require(*terminator == 0, PARSE_ERROR, "The body is longer than its content-length.")?;
+        require(
+            *terminator == 0,
+            PARSE_ERROR,
+            "The body is longer than its content-length.",
+        )?;
         *self = FrameSplitter::default();
         Ok(Some(end + 1))
     }
 
     /// An upper bound for the length of the frame that has begun to arrive.
     pub(crate) fn frame_len_max(&self, body_bytes_max: usize) -> usize {
-        self.lengths.map_or(HEAD_BYTES_MAX, |(head_size, content_length)| {
-            head_size + content_length.unwrap_or(body_bytes_max) + 1
-        })
+        self.lengths
+            .map_or(HEAD_BYTES_MAX, |(head_size, content_length)| {
+                head_size + content_length.unwrap_or(body_bytes_max) + 1
+            })
     }
 }
 
@@ -184,8 +200,9 @@ fn unescape(text: &str, version: Version) -> Result<Cow<'_, str>, Error> {
 impl<'a> Frame<'a> {
     /// Parses a complete frame, as a [`FrameSplitter`] returns it. Of repeated headers, the first one counts.
     pub fn parse(bytes: &'a [u8], version: Version) -> Result<Frame<'a>, Error> {
-        let (head, rest) =
-            head_len(bytes, 0).and_then(|len| bytes.split_at_checked(len)).unwrap_or_default();
+        let (head, rest) = head_len(bytes, 0)
+            .and_then(|len| bytes.split_at_checked(len))
+            .unwrap_or_default();
         let mut lines = head_lines(head)?;
         let mut frame = Frame {
             command: lines.next().unwrap_or_default(),
@@ -200,8 +217,9 @@ impl<'a> Frame<'a> {
                 format_args!("A frame has at most {HEADERS_MAX} headers."),
             )?;
 
-            let (name, value) =
-                line.split_once(':').ok_or_else(|| error(PARSE_ERROR, "A header has no colon."))?;
+            let (name, value) = line
+                .split_once(':')
+                .ok_or_else(|| error(PARSE_ERROR, "A header has no colon."))?;
             let name = unescape(name, version)?;
             if frame.header(&name).is_none() {
                 frame.headers.push((name, unescape(value, version)?));
@@ -213,12 +231,16 @@ impl<'a> Frame<'a> {
     /// The value of the header with this name.
     #[must_use]
     pub fn header(&self, name: &str) -> Option<&str> {
-        self.headers.iter().find(|(key, _)| key == name).map(|(_, value)| &**value)
+        self.headers
+            .iter()
+            .find(|(key, _)| key == name)
+            .map(|(_, value)| &**value)
     }
 
     /// The value of a boolean header. `None` if it is missing, or neither `true` nor `false`.
     pub(crate) fn bool_header(&self, name: &str) -> Option<bool> {
-        self.header(name).and_then(|value| value.to_ascii_lowercase().parse().ok())
+        self.header(name)
+            .and_then(|value| value.to_ascii_lowercase().parse().ok())
     }
 
     /// Parses the header `name` as a number. `None` if the frame does not have it.
@@ -226,9 +248,15 @@ impl<'a> Frame<'a> {
         &self,
         name: &str,
     ) -> Result<Option<T>, Error> {
-        let invalid =
-            |_| error("Invalid header", format_args!("'{name}' is no number, or is too large."));
-        self.header(name).map(|value| value.trim().parse().map_err(invalid)).transpose()
+        let invalid = |_| {
+            error(
+                "Invalid header",
+                format_args!("'{name}' is no number, or is too large."),
+            )
+        };
+        self.header(name)
+            .map(|value| value.trim().parse().map_err(invalid))
+            .transpose()
     }
 }
 
@@ -283,7 +311,10 @@ impl<'a> Writer<'a> {
 
     /// Ends the frame with `content-length` and a body. `body` must be a slice of `owner`, so that it need not be copied.
     pub(crate) fn end_with_body(&mut self, body: &[u8], owner: &Bytes) {
-        self.header("content-length", &body.len().to_string()).output.tail().push(b'\n');
+        self.header("content-length", &body.len().to_string())
+            .output
+            .tail()
+            .push(b'\n');
         self.output.put_payload_slice(body, owner);
         self.output.tail().extend(b"\0\n");
     }
@@ -293,7 +324,11 @@ impl<'a> Writer<'a> {
 pub(crate) fn put_error(
     output: &mut OutputBuffer,
     version: Version,
-    Error { summary, details, receipt }: Error,
+    Error {
+        summary,
+        details,
+        receipt,
+    }: Error,
 ) {
     let mut frame = Writer::new(output, version, "ERROR");
     let body = Bytes::from(details + "\n");
@@ -320,7 +355,10 @@ mod tests {
         ] {
             let bytes = [frame, b"\nNEXT\n\n\0"].concat();
             let mut splitter = FrameSplitter::default();
-            assert_eq!(FrameSplitter::default().frame_len(&bytes, 3).unwrap(), Some(frame.len()));
+            assert_eq!(
+                FrameSplitter::default().frame_len(&bytes, 3).unwrap(),
+                Some(frame.len())
+            );
             assert_eq!(
                 (1..).find_map(|len| splitter
                     .frame_len(&bytes[..len], 3)
@@ -353,7 +391,10 @@ mod tests {
     fn a_value_cannot_add_a_header() {
         let written = |version| {
             let mut output = OutputBuffer::default();
-            Writer::new(&mut output, version, "M").header("a", "b\nack:1").header("c", "\0").end();
+            Writer::new(&mut output, version, "M")
+                .header("a", "b\nack:1")
+                .header("c", "\0")
+                .end();
             output.tail().escape_ascii().to_string()
         };
         assert_eq!(

@@ -40,7 +40,9 @@ impl ClientConnection {
         let mailbox = Mailbox::default();
         let body_bytes_max = connection.agent().gateway().config().amqp.message_bytes_max;
         let session = Some(
-            Session::new(connection.clone(), writer.clone(), version).run(mailbox.clone()).boxed(),
+            Session::new(connection.clone(), writer.clone(), version)
+                .run(mailbox.clone())
+                .boxed(),
         );
         ClientConnection {
             logout: connection.agent().watch_logout(),
@@ -58,19 +60,23 @@ impl ClientConnection {
     /// Serves the connection until it ends. Then lets the session finish its frames, reports a failure, and closes the socket.
     pub(crate) async fn run(mut self, mut duplex: DuplexConnection) {
         let gateway = self.connection.agent().gateway().clone();
-        duplex
-            .input
-            .charge_to(gateway.budget().quota_owner(self.connection.agent().caller(), "stomp"));
+        duplex.input.charge_to(
+            gateway
+                .budget()
+                .quota_owner(self.connection.agent().caller(), "stomp"),
+        );
         let mut failure = duplex.run(gateway.budget(), &mut self).await.flatten();
 
         if let Some(session) = self.session.take() {
             // `None` tells the session that no more frames come.
             self.mailbox.push(None, &self.writer, 0);
             // A node without its cluster cannot store anything, so the session gets only a moment to finish.
-            let finish_timeout =
-                gateway.unavailable_reason().map_or(CLOSING_TIME, |_| CLOSING_TIME / 100);
-            let session_result =
-                duplex.finish(self.connection.run_final_work(finish_timeout, session)).await;
+            let finish_timeout = gateway
+                .unavailable_reason()
+                .map_or(CLOSING_TIME, |_| CLOSING_TIME / 100);
+            let session_result = duplex
+                .finish(self.connection.run_final_work(finish_timeout, session))
+                .await;
             if let Some(Err(error)) = session_result {
                 failure = Some(error);
             }
@@ -80,7 +86,8 @@ impl ClientConnection {
             tracing::debug!(reason = error.details, "STOMP connection ends");
             duplex
                 .finish(async {
-                    self.writer.write(|output| put_error(output, self.version, error));
+                    self.writer
+                        .write(|output| put_error(output, self.version, error));
                 })
                 .await;
         }
@@ -129,8 +136,10 @@ impl DuplexProtocol for ClientConnection {
             return Err(Some(error("connection_forced", cause)));
         }
 
-        let Some(Poll::Ready(outcome)) =
-            self.session.as_mut().map(|session| session.poll_unpin(context))
+        let Some(Poll::Ready(outcome)) = self
+            .session
+            .as_mut()
+            .map(|session| session.poll_unpin(context))
         else {
             return Ok(());
         };
@@ -161,6 +170,9 @@ impl From<gateway::Error> for Error {
             | Kind::NoOffset
             | Kind::OutOfSequence => "connection_forced",
         };
-        error(summary, format_args!("{} - {}", summary.to_ascii_uppercase(), cause.message))
+        error(
+            summary,
+            format_args!("{} - {}", summary.to_ascii_uppercase(), cause.message),
+        )
     }
 }

@@ -28,8 +28,9 @@ impl Destination {
                 .unwrap_or_default(),
         };
 
-        let (first, second) =
-            rest.split_once('/').map_or((rest, None), |(first, second)| (first, Some(second)));
+        let (first, second) = rest
+            .split_once('/')
+            .map_or((rest, None), |(first, second)| (first, Some(second)));
         Ok(match (kind, second) {
             ("queue", None) if !first.is_empty() => Destination::Queue(decode(first)),
             ("amq/queue", None) if !first.is_empty() => Destination::ExistingQueue(decode(first)),

@@ -14,7 +14,11 @@ pub struct Error {
 }
 
 pub(crate) fn error(summary: &'static str, details: impl Display) -> Error {
-    Error { summary, details: details.to_string(), receipt: None }
+    Error {
+        summary,
+        details: details.to_string(),
+        receipt: None,
+    }
 }
 
 /// Fails with an ERROR frame unless `condition` is true.
@@ -23,7 +27,11 @@ pub(crate) fn require(
     summary: &'static str,
     details: impl Display,
 ) -> Result<(), Error> {
-    if condition { Ok(()) } else { Err(error(summary, details)) }
+    if condition {
+        Ok(())
+    } else {
+        Err(error(summary, details))
+    }
 }
 
 /// Like [`require`], for a condition that enforces a limit. A violation is also logged and counted.

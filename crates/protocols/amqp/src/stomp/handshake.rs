@@ -93,7 +93,10 @@ async fn accept_connection(
     let mut duplex = DuplexConnection::new(stream, input);
     let mut splitter = FrameSplitter::default();
     let first_frame = loop {
-        match splitter.next_frame(&mut duplex.input, HEAD_BYTES_MAX).transpose() {
+        match splitter
+            .next_frame(&mut duplex.input, HEAD_BYTES_MAX)
+            .transpose()
+        {
             Some(first_frame) => break first_frame,
             None => duplex.flush_and_read().await?,
         }
@@ -119,7 +122,9 @@ async fn accept_connection(
         }
         Err(error) => {
             tracing::debug!(%peer, reason = error.details, "STOMP client refused");
-            duplex.writer().write(|output| put_error(output, Version::V10, error));
+            duplex
+                .writer()
+                .write(|output| put_error(output, Version::V10, error));
             (Box::pin(duplex.close()), None)
         }
     })
@@ -140,9 +145,11 @@ async fn handle_connect(
         "You must log in using CONNECT first.",
     )?;
     let offered = frame.header("accept-version").unwrap_or("1.0");
-    let version = Version::ALL
-        .into_iter()
-        .rfind(|version| offered.split(',').any(|offer| offer.trim() == version.name()));
+    let version = Version::ALL.into_iter().rfind(|version| {
+        offered
+            .split(',')
+            .any(|offer| offer.trim() == version.name())
+    });
     let version =
         version.ok_or_else(|| error("Version mismatch", "Supported versions are 1.0,1.1,1.2."))?;
 
@@ -155,13 +162,18 @@ async fn handle_connect(
             }
         })
     };
-    let intervals = frame.header("heart-beat").unwrap_or("0,0").split_once(',').and_then(
-        |(client_interval, server_interval)| {
+    let intervals = frame
+        .header("heart-beat")
+        .unwrap_or("0,0")
+        .split_once(',')
+        .and_then(|(client_interval, server_interval)| {
             parse_interval(client_interval).zip(parse_interval(server_interval))
-        },
-    );
+        });
     let (client_interval, server_interval) = intervals.ok_or_else(|| {
-        error("Bad CONNECT", "heart-beat is two numbers with a comma between them.")
+        error(
+            "Bad CONNECT",
+            "heart-beat is two numbers with a comma between them.",
+        )
     })?;
 
     let user = frame.header("login");
@@ -175,7 +187,10 @@ async fn handle_connect(
     let caller = caller.and_then(Result::ok).ok_or_else(|| {
         error(
             "Bad CONNECT",
-            format_args!("Access refused for user '{:.100}'", user.unwrap_or_default()),
+            format_args!(
+                "Access refused for user '{:.100}'",
+                user.unwrap_or_default()
+            ),
         )
     })?;
     if let Some(reason) = connection_counts.user_limit_error(&caller) {
@@ -190,8 +205,9 @@ async fn handle_connect(
     let connection =
         AmqpAgent::new(Agent::new(gateway.clone(), caller, "stomp".into())).connect(vhost)?;
     let session_id = format!("session-{}", random_text(gateway.env()));
-    let limit_check =
-        connection.complete_handshake(HandshakeInfo::new("STOMP", connection.user())).await;
+    let limit_check = connection
+        .complete_handshake(HandshakeInfo::new("STOMP", connection.user()))
+        .await;
     limit_check.map_err(|rejection| error("Too many connections", rejection.message))?;
 
     duplex.writer().write(|output| {
@@ -203,10 +219,18 @@ async fn handle_connect(
         frame
             .header(
                 "heart-beat",
-                &format!("{},{}", server_interval.as_millis(), client_interval.as_millis()),
+                &format!(
+                    "{},{}",
+                    server_interval.as_millis(),
+                    client_interval.as_millis()
+                ),
             )
             .end();
     });
     duplex.enable_heartbeats(b"\n", server_interval, 2 * client_interval);
-    Ok(ClientConnection::new(connection, duplex.writer().clone(), version))
+    Ok(ClientConnection::new(
+        connection,
+        duplex.writer().clone(),
+        version,
+    ))
 }

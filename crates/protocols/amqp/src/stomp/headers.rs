@@ -63,7 +63,11 @@ pub(crate) fn properties_of(
 ) -> Result<Vec<u8>, Error> {
     for (name, value) in &frame.headers {
         // AMQP limits the value of a property, and the name of any other header, to 255 bytes.
-        let limited_text = if PROPERTY_HEADERS.contains(&&**name) { value } else { name };
+        let limited_text = if PROPERTY_HEADERS.contains(&&**name) {
+            value
+        } else {
+            name
+        };
         require(
             limited_text.len() <= u8::MAX.into(),
             "Invalid header",
@@ -125,25 +129,46 @@ pub(crate) fn put_properties(frame: &mut Writer<'_>, properties: &Properties<'_>
     put("content-type", properties.content_type);
     put("correlation-id", properties.correlation_id);
     put("expiration", properties.expiration);
-    put("persistent", properties.delivery_mode.filter(|mode| *mode == 2).map(|_| &b"true"[..]));
+    put(
+        "persistent",
+        properties
+            .delivery_mode
+            .filter(|mode| *mode == 2)
+            .map(|_| &b"true"[..]),
+    );
     put(
         "priority",
-        properties.priority.map(|priority| priority.to_string()).as_deref().map(str::as_bytes),
+        properties
+            .priority
+            .map(|priority| priority.to_string())
+            .as_deref()
+            .map(str::as_bytes),
     );
     put("reply-to", reply_to.as_deref());
     put(
         "timestamp",
-        properties.timestamp.map(|timestamp| timestamp.to_string()).as_deref().map(str::as_bytes),
+        properties
+            .timestamp
+            .map(|timestamp| timestamp.to_string())
+            .as_deref()
+            .map(str::as_bytes),
     );
     put("type", properties.kind);
     put("user-id", properties.user_id);
 
     for (name, value) in properties.headers.into_iter().flatten() {
-        let Ok(name) = str::from_utf8(name) else { continue };
+        let Ok(name) = str::from_utf8(name) else {
+            continue;
+        };
         // A header whose name STOMP uses itself gets a prefix, unless the message has that prefixed name too.
         match is_stomp_header(name) {
-            true if properties.header(&format!("{COLLISION_PREFIX}{name}")).is_some() => {}
-            true => put(&format!("{COLLISION_PREFIX}{name}"), value.to_untyped_bytes().as_deref()),
+            true if properties
+                .header(&format!("{COLLISION_PREFIX}{name}"))
+                .is_some() => {}
+            true => put(
+                &format!("{COLLISION_PREFIX}{name}"),
+                value.to_untyped_bytes().as_deref(),
+            ),
             false => put(name, value.to_untyped_bytes().as_deref()),
         }
     }

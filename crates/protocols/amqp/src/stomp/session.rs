@@ -75,7 +75,10 @@ impl Session {
         let publisher = Publisher::new(connection.clone());
         let receiver = Receiver::new(connection.clone(), writer.clone());
         let publisher_memory = writer.track_request_memory(0);
-        let id_prefix = format!("{:016x}-", connection.agent().gateway().env().random.next_u64());
+        let id_prefix = format!(
+            "{:016x}-",
+            connection.agent().gateway().env().random.next_u64()
+        );
         Session {
             id_prefix,
             connection,
@@ -118,8 +121,14 @@ impl Session {
                 (Ok(()), Some(id)) if self.publisher.is_idle() => self.send_receipt(&id),
                 (Ok(()), Some(id)) => {
                     let after_sequence = self.publisher.last_sequence();
-                    let memory = self.writer.track_request_memory(bytes.len() - frame.body.len());
-                    self.receipts.push_back(PendingReceipt { after_sequence, id, _memory: memory });
+                    let memory = self
+                        .writer
+                        .track_request_memory(bytes.len() - frame.body.len());
+                    self.receipts.push_back(PendingReceipt {
+                        after_sequence,
+                        id,
+                        _memory: memory,
+                    });
                 }
                 (Ok(()), None) => {}
             }
@@ -133,8 +142,11 @@ impl Session {
         // Messages that wait for disk space must not keep the unsettled ones from other consumers.
         let store_result = self.flush_unless_disk_full().await;
         let settle_result = self.receiver.close().await;
-        let store_result =
-            if store_result.is_ok() { self.flush_messages().await } else { store_result };
+        let store_result = if store_result.is_ok() {
+            self.flush_messages().await
+        } else {
+            store_result
+        };
         self.connection.close().await;
 
         let receipt = end?;
@@ -171,7 +183,9 @@ impl Session {
 
     fn send_receipt(&self, id: &str) {
         self.writer.write(|output| {
-            Writer::new(output, self.version, "RECEIPT").header("receipt-id", id).end();
+            Writer::new(output, self.version, "RECEIPT")
+                .header("receipt-id", id)
+                .end();
         });
     }
 
@@ -184,8 +198,10 @@ impl Session {
                     "SEND" => DeferredFrame::Send(Bytes::copy_from_slice(bytes)),
                     _ => DeferredFrame::Settle(self.parse_settlement(frame).map_err(Box::new)),
                 };
-                let Transaction { frames, memory } =
-                    self.transactions.get_mut(id).ok_or_else(|| unknown_transaction(id))?;
+                let Transaction { frames, memory } = self
+                    .transactions
+                    .get_mut(id)
+                    .ok_or_else(|| unknown_transaction(id))?;
                 require_within_limit(
                     memory.grow(bytes.len()),
                     "resource_error",
@@ -198,8 +214,11 @@ impl Session {
                 self.publish(frame).map(|()| true)
             }
             ("ACK" | "NACK", None) if frame.header("receipt").is_none() => {
-                let Settlement { tags, outcome, only_subscription } =
-                    self.parse_settlement(frame)?;
+                let Settlement {
+                    tags,
+                    outcome,
+                    only_subscription,
+                } = self.parse_settlement(frame)?;
                 self.receiver.settle(tags, outcome, only_subscription);
                 Ok(true)
             }
@@ -219,7 +238,10 @@ impl Session {
             })
         };
         match frame.command {
-            "SEND" => self.declare_queues_for_send(frame).await.and_then(|()| self.publish(frame)),
+            "SEND" => self
+                .declare_queues_for_send(frame)
+                .await
+                .and_then(|()| self.publish(frame)),
             "SUBSCRIBE" => self.subscribe(frame).await,
             "UNSUBSCRIBE" => self.unsubscribe(frame).await,
             "ACK" | "NACK" => {
@@ -241,19 +263,33 @@ impl Session {
                 );
                 let earlier = self.transactions.insert(
                     transaction_id()?.to_owned(),
-                    Transaction { frames: Vec::new(), memory },
+                    Transaction {
+                        frames: Vec::new(),
+                        memory,
+                    },
                 );
-                require(earlier.is_none(), "Bad transaction", "The transaction has begun already.")
+                require(
+                    earlier.is_none(),
+                    "Bad transaction",
+                    "The transaction has begun already.",
+                )
             }
             "COMMIT" | "ABORT" => {
                 let id = transaction_id()?;
-                let Transaction { frames, memory } =
-                    self.transactions.remove(id).ok_or_else(|| unknown_transaction(id))?;
-                if frame.command == "COMMIT" { self.commit(frames, memory).await } else { Ok(()) }
+                let Transaction { frames, memory } = self
+                    .transactions
+                    .remove(id)
+                    .ok_or_else(|| unknown_transaction(id))?;
+                if frame.command == "COMMIT" {
+                    self.commit(frames, memory).await
+                } else {
+                    Ok(())
+                }
             }
-            "CONNECT" | "STOMP" => {
-                Err(error("Illegal command", "The connection has authenticated already."))
-            }
+            "CONNECT" | "STOMP" => Err(error(
+                "Illegal command",
+                "The connection has authenticated already.",
+            )),
             other => Err(error(
                 "Bad command",
                 format_args!("Could not interpret command \"{other:.40}\"."),
@@ -276,17 +312,25 @@ impl Session {
                     let frame = Frame::parse(&bytes, self.version)?;
                     self.declare_queues_for_send(&frame).await?;
                     let destination = parse_destination(&frame)?;
-                    commit.add(&self.build_message(&frame, &destination)?).await?;
+                    commit
+                        .add(&self.build_message(&frame, &destination)?)
+                        .await?;
                 }
                 DeferredFrame::Settle(settlement) => {
                     settlements.push(settlement.map_err(|error| *error)?);
                 }
             }
         }
-        Ok(commit.finish(&mut self.receiver, &settlements).await.map(drop)?)
+        Ok(commit
+            .finish(&mut self.receiver, &settlements)
+            .await
+            .map(drop)?)
     }
 }
 
 fn unknown_transaction(id: &str) -> Error {
-    error("Bad transaction", format_args!("Invalid transaction identifier: \"{id:.100}\"."))
+    error(
+        "Bad transaction",
+        format_args!("Invalid transaction identifier: \"{id:.100}\"."),
+    )
 }

@@ -84,12 +84,18 @@ impl Channel {
         mailbox: Mailbox<Command>,
     ) -> Channel {
         let receiver = Receiver::new(setup.connection.clone(), setup.writer.clone());
-        let settings = ChannelSettings { channel_number, ..ChannelSettings::default() };
+        let settings = ChannelSettings {
+            channel_number,
+            ..ChannelSettings::default()
+        };
         let probe = Arc::new(ChannelStatsProbe {
             settings: settings.into(),
             receiver_stats: receiver.stats_reader(),
         });
-        setup.connection.client().add_channel(Arc::<ChannelStatsProbe>::downgrade(&probe));
+        setup
+            .connection
+            .client()
+            .add_channel(Arc::<ChannelStatsProbe>::downgrade(&probe));
 
         Channel {
             channel_number,
@@ -109,15 +115,19 @@ impl Channel {
     }
 
     fn send_method(&self, id: MethodId, fields: &[Field<'_>]) {
-        self.setup.writer.write(|output| put_method(output, self.channel_number, id, fields));
+        self.setup
+            .writer
+            .write(|output| put_method(output, self.channel_number, id, fields));
     }
 
     /// Responds to `channel.open`, unless the user has too many channels in the cluster.
     async fn open(&self) -> Result<(), Exception> {
         let connection = &self.setup.connection;
         let user = connection.user();
-        let exceeded_max =
-            connection.queue_manager().exceeded_limit(Limit::UserChannels(user.into())).await;
+        let exceeded_max = connection
+            .queue_manager()
+            .exceeded_limit(Limit::UserChannels(user.into()))
+            .await;
         ReplyCode::NOT_ALLOWED.ensure_within_limit(
             exceeded_max.is_none(),
             format_args!(
@@ -132,7 +142,9 @@ impl Channel {
 
     /// Serves the channel until it closes. Fails with an error that closes the connection.
     pub(super) async fn run(mut self) -> Result<(), Exception> {
-        Box::pin(self.open()).await.map_err(|exception| exception.caused_by(CHANNEL_OPEN))?;
+        Box::pin(self.open())
+            .await
+            .map_err(|exception| exception.caused_by(CHANNEL_OPEN))?;
 
         let end = loop {
             match poll_fn(|context| self.poll(context)).await {
@@ -156,8 +168,11 @@ impl Channel {
         // Messages that wait for disk space must not keep the unsettled ones from other consumers.
         let store_result = self.flush_unless_disk_full().await;
         let settle_result = self.receiver.close().await.map_err(Exception::from);
-        let store_result =
-            if store_result.is_ok() { self.flush_messages().await } else { store_result };
+        let store_result = if store_result.is_ok() {
+            self.flush_messages().await
+        } else {
+            store_result
+        };
 
         let end = end.and_then(|command| match store_result.and(settle_result) {
             Ok(()) => Ok(command),
@@ -193,7 +208,11 @@ impl Channel {
             && let Poll::Ready(command) = self.mailbox.poll(context)
         {
             match command {
-                Command::Publish { method, properties, body } => self
+                Command::Publish {
+                    method,
+                    properties,
+                    body,
+                } => self
                     .handle_publish(method, properties, body)
                     .map_err(|exception| exception.caused_by(BASIC_PUBLISH))?,
                 Command::TooLarge { size, size_max } => {
@@ -240,7 +259,11 @@ impl Channel {
             }
         }
 
-        let response_id = if no_wait { None } else { Some(response_id_for(id)) };
+        let response_id = if no_wait {
+            None
+        } else {
+            Some(response_id_for(id))
+        };
         match method {
             Method::AccessRequest => self.respond(response_id, &[Field::Short(1)]),
             Method::Flow { is_active } => {
@@ -299,5 +322,9 @@ impl Channel {
 /// Returns the id of the method that responds to a request. It has the next number in its class, except for `exchange.unbind`.
 fn response_id_for(request: MethodId) -> MethodId {
     let (class, method) = request;
-    if request == EXCHANGE_UNBIND { EXCHANGE_UNBIND_OK } else { (class, method + 1) }
+    if request == EXCHANGE_UNBIND {
+        EXCHANGE_UNBIND_OK
+    } else {
+        (class, method + 1)
+    }
 }

@@ -58,8 +58,10 @@ pub fn decode_frame(bytes: &Bytes) -> Result<(u16, Frame), Exception> {
     let kind = reader.u8()?;
     let channel = reader.u16()?;
     let mut payload = Reader(reader.long_string()?);
-    ReplyCode::FRAME_ERROR
-        .ensure(reader.0 == [FRAME_END], format_args!("type {kind}: invalid_frame_end_marker"))?;
+    ReplyCode::FRAME_ERROR.ensure(
+        reader.0 == [FRAME_END],
+        format_args!("type {kind}: invalid_frame_end_marker"),
+    )?;
 
     let frame = match kind {
         METHOD_FRAME => Frame::Method((payload.u16()?, payload.u16()?), bytes.slice_ref(payload.0)),
@@ -188,7 +190,12 @@ pub fn decode_method(id: MethodId, arguments: &[u8]) -> Result<(Method<'_>, bool
         _ => "",
     };
     Ok(match id {
-        (20, 20) => (Method::Flow { is_active: read_flags(reader)?[0] }, false),
+        (20, 20) => (
+            Method::Flow {
+                is_active: read_flags(reader)?[0],
+            },
+            false,
+        ),
         (30, 10) => (Method::AccessRequest, false),
         (40, 10) => {
             let kind = reader.text()?;
@@ -202,7 +209,13 @@ pub fn decode_method(id: MethodId, arguments: &[u8]) -> Result<(Method<'_>, bool
                 is_internal,
                 arguments: Table::read(reader)?,
             };
-            (Method::DeclareExchange { exchange, is_passive }, no_wait)
+            (
+                Method::DeclareExchange {
+                    exchange,
+                    is_passive,
+                },
+                no_wait,
+            )
         }
         (40, 20) => read_flags(reader).map(|[if_unused, no_wait, ..]| {
             (Method::DeleteExchange { name, if_unused }, no_wait)
@@ -214,13 +227,24 @@ pub fn decode_method(id: MethodId, arguments: &[u8]) -> Result<(Method<'_>, bool
             let [no_wait, ..] = read_flags(reader)?;
             let arguments = Table::read(reader)?;
             (
-                Method::BindExchange { target: name, source, key, arguments, is_bind: id.1 == 30 },
+                Method::BindExchange {
+                    target: name,
+                    source,
+                    key,
+                    arguments,
+                    is_bind: id.1 == 30,
+                },
                 no_wait,
             )
         }
         (50, 10) => {
-            let [is_passive, is_durable, is_exclusive, is_auto_delete, no_wait] =
-                read_flags(reader)?;
+            let [
+                is_passive,
+                is_durable,
+                is_exclusive,
+                is_auto_delete,
+                no_wait,
+            ] = read_flags(reader)?;
             let queue = NewQueue {
                 name,
                 is_durable,
@@ -248,7 +272,14 @@ pub fn decode_method(id: MethodId, arguments: &[u8]) -> Result<(Method<'_>, bool
         }
         (50, 30) => (Method::Purge { queue: name }, read_flags(reader)?[0]),
         (50, 40) => read_flags(reader).map(|[if_unused, if_empty, no_wait, ..]| {
-            (Method::DeleteQueue { queue: name, if_unused, if_empty }, no_wait)
+            (
+                Method::DeleteQueue {
+                    queue: name,
+                    if_unused,
+                    if_empty,
+                },
+                no_wait,
+            )
         })?,
         (60, 10) => (
             Method::Qos {
@@ -272,15 +303,40 @@ pub fn decode_method(id: MethodId, arguments: &[u8]) -> Result<(Method<'_>, bool
                 no_wait,
             )
         }
-        (60, 30) => (Method::Cancel { tag: reader.text()? }, read_flags(reader)?[0]),
+        (60, 30) => (
+            Method::Cancel {
+                tag: reader.text()?,
+            },
+            read_flags(reader)?[0],
+        ),
         (60, 31) => (Method::CancelOk, true),
         BASIC_PUBLISH => {
             let key = reader.text()?;
             let [is_mandatory, is_immediate, ..] = read_flags(reader)?;
-            (Method::Publish { exchange: name, key, is_mandatory, is_immediate }, true)
+            (
+                Method::Publish {
+                    exchange: name,
+                    key,
+                    is_mandatory,
+                    is_immediate,
+                },
+                true,
+            )
         }
-        (60, 70) => (Method::Get { queue: name, no_ack: read_flags(reader)?[0] }, false),
-        (60, 80) => (Method::Ack { tag: reader.u64()?, is_multiple: read_flags(reader)?[0] }, true),
+        (60, 70) => (
+            Method::Get {
+                queue: name,
+                no_ack: read_flags(reader)?[0],
+            },
+            false,
+        ),
+        (60, 80) => (
+            Method::Ack {
+                tag: reader.u64()?,
+                is_multiple: read_flags(reader)?[0],
+            },
+            true,
+        ),
         // `basic.reject`.
         (60, 90) => (
             Method::Nack {
@@ -291,19 +347,32 @@ pub fn decode_method(id: MethodId, arguments: &[u8]) -> Result<(Method<'_>, bool
             true,
         ),
         // `basic.recover-async`, which has no response, and `basic.recover`.
-        (60, 100 | 110) => (Method::Recover { requeues: read_flags(reader)?[0] }, id.1 == 100),
+        (60, 100 | 110) => (
+            Method::Recover {
+                requeues: read_flags(reader)?[0],
+            },
+            id.1 == 100,
+        ),
         (60, 120) => {
             let tag = reader.u64()?;
             let [is_multiple, requeues, ..] = read_flags(reader)?;
-            (Method::Nack { tag, is_multiple, requeues }, true)
+            (
+                Method::Nack {
+                    tag,
+                    is_multiple,
+                    requeues,
+                },
+                true,
+            )
         }
         (85, 10) => (Method::SelectConfirms, read_flags(reader)?[0]),
         (90, 10) => (Method::SelectTransactions, false),
         (90, 20) => (Method::Commit, false),
         (90, 30) => (Method::Rollback, false),
         (class, number) => {
-            return Err(ReplyCode::COMMAND_INVALID
-                .exception(format_args!("unimplemented method {number} of class {class}")));
+            return Err(ReplyCode::COMMAND_INVALID.exception(format_args!(
+                "unimplemented method {number} of class {class}"
+            )));
         }
     })
 }
@@ -352,7 +421,10 @@ pub(super) fn put_method(
             Field::Long(number) => out.extend(number.to_be_bytes()),
             Field::LongLong(number) => out.extend(number.to_be_bytes()),
             Field::ShortString(text) => {
-                put_short_string(out, &text.as_bytes()[..text.floor_char_boundary(u8::MAX.into())]);
+                put_short_string(
+                    out,
+                    &text.as_bytes()[..text.floor_char_boundary(u8::MAX.into())],
+                );
             }
             Field::Bytes(bytes) => put_long_string(out, bytes),
         }
@@ -370,7 +442,11 @@ pub(super) fn put_close(
     channel: u16,
     Exception { code, text, cause }: &Exception,
 ) {
-    let id = if channel == 0 { CONNECTION_CLOSE } else { CHANNEL_CLOSE };
+    let id = if channel == 0 {
+        CONNECTION_CLOSE
+    } else {
+        CHANNEL_CLOSE
+    };
     put_method(
         output,
         channel,
@@ -400,7 +476,12 @@ pub(super) fn put_content(
     owner: Option<&Bytes>,
 ) {
     let out = output.tail();
-    put_frame_header(out, HEADER_FRAME, channel, CONTENT_HEADER_BYTES + properties.len());
+    put_frame_header(
+        out,
+        HEADER_FRAME,
+        channel,
+        CONTENT_HEADER_BYTES + properties.len(),
+    );
     // Class 60 (`basic`), and the unused weight.
     out.extend([0, 60, 0, 0]);
     out.extend((body.len() as u64).to_be_bytes());

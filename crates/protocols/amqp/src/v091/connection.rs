@@ -112,7 +112,9 @@ impl ClientConnection {
     pub(super) async fn run(mut self, mut duplex: DuplexConnection) {
         let gateway = self.setup.connection.agent().gateway().clone();
         duplex.input.charge_to(
-            gateway.budget().quota_owner(self.setup.connection.agent().caller(), "amqp"),
+            gateway
+                .budget()
+                .quota_owner(self.setup.connection.agent().caller(), "amqp"),
         );
         let end = duplex.run(gateway.budget(), &mut self).await;
         Box::pin(self.close(duplex, end)).await;
@@ -121,7 +123,9 @@ impl ClientConnection {
     /// Waits until the channels have finished their commands, sends `close` or `close-ok`, and closes the socket.
     /// `end` is `None` if the socket has ended.
     async fn close(mut self, mut duplex: DuplexConnection, mut end: Option<CloseReason>) {
-        let ConnectionSetup { connection, writer, .. } = &*self.setup;
+        let ConnectionSetup {
+            connection, writer, ..
+        } = &*self.setup;
         for (_, channel) in self.open_channels.drain() {
             channel.mailbox.push(Command::End, writer, 0);
         }
@@ -171,7 +175,10 @@ impl ClientConnection {
     /// Handles `connection.update-secret`. A new OAuth token of the same user prolongs the authentication; it is checked in the background. Other credentials do not expire, and RabbitMQ does not check their new secrets.
     fn update_secret(&mut self, secret: &[u8]) {
         let Some(connection_info) = self.setup.bearer_connection_info else {
-            return self.setup.writer.write(|output| put_method(output, 0, UPDATE_SECRET_OK, &[]));
+            return self
+                .setup
+                .writer
+                .write(|output| put_method(output, 0, UPDATE_SECRET_OK, &[]));
         };
         let agent = self.setup.connection.agent().clone();
         let token = String::from_utf8_lossy(secret).into_owned();
@@ -205,8 +212,13 @@ impl ClientConnection {
         let mailbox = Mailbox::default();
         let channel = Channel::new(self.setup.clone(), channel_number, mailbox.clone());
         self.channels.push(channel.run().boxed());
-        self.open_channels
-            .insert(channel_number, OpenChannel { mailbox, content: PartialPublish::None });
+        self.open_channels.insert(
+            channel_number,
+            OpenChannel {
+                mailbox,
+                content: PartialPublish::None,
+            },
+        );
         Ok(())
     }
 
@@ -234,13 +246,19 @@ impl ClientConnection {
                 channel.content = PartialPublish::Method(arguments);
             }
             (PartialPublish::None, CHANNEL_CLOSE | CHANNEL_CLOSE_OK) => {
-                let command = if id == CHANNEL_CLOSE { Command::Close } else { Command::End };
+                let command = if id == CHANNEL_CLOSE {
+                    Command::Close
+                } else {
+                    Command::End
+                };
                 channel.mailbox.push(command, writer, 0);
                 self.open_channels.remove(&channel_number);
             }
             (PartialPublish::None, _) => {
                 let bytes = arguments.len();
-                channel.mailbox.push(Command::Method(id, arguments), writer, bytes);
+                channel
+                    .mailbox
+                    .push(Command::Method(id, arguments), writer, bytes);
             }
         }
         Ok(())
@@ -256,81 +274,115 @@ impl ClientConnection {
         let IncompleteBytes { arrived, announced } = &mut self.incomplete;
         let publish = |method: Bytes, properties: Bytes, body: Bytes| {
             let bytes = method.len() + properties.len() + body.len();
-            channel.mailbox.push(Command::Publish { method, properties, body }, writer, bytes);
+            channel.mailbox.push(
+                Command::Publish {
+                    method,
+                    properties,
+                    body,
+                },
+                writer,
+                bytes,
+            );
             PartialPublish::None
         };
 
-        channel.content =
-            match (std::mem::replace(&mut channel.content, PartialPublish::None), frame) {
-                (PartialPublish::Method(method), Frame::Header(0, properties)) => {
-                    publish(method, properties, Bytes::new())
-                }
-                (PartialPublish::Method(method), Frame::Header(size, properties)) => {
-                    let max =
-                        self.setup.connection.agent().gateway().config().amqp.message_bytes_max;
-                    match usize::try_from(size).ok().filter(|size| *size <= max) {
-                        Some(size) => {
-                            *arrived += properties.len();
-                            *announced = *announced + size + properties.len();
-                            ReplyCode::RESOURCE_ERROR.ensure_within_limit(
-                                *announced <= INCOMPLETE_BYTES_MAX,
-                                "the channels have begun too many large messages at once",
-                            )?;
-                            PartialPublish::Body { method, properties, size, body: Vec::new() }
-                        }
-                        None => {
-                            channel.mailbox.push(
-                                Command::TooLarge { size, size_max: max },
-                                writer,
-                                0,
-                            );
-                            PartialPublish::Discarding(size)
-                        }
-                    }
-                }
-                (
-                    PartialPublish::Body { method, properties, size, mut body },
-                    Frame::Body(part),
-                ) => {
-                    ReplyCode::FRAME_ERROR.ensure(
-                        body.len() + part.len() <= size,
-                        "the body is longer than its header has announced",
-                    )?;
-                    *arrived += part.len();
-
-                    // A body that comes in one frame is not copied.
-                    let is_single_frame = part.len() == size;
-                    if !is_single_frame {
-                        body.extend_from_slice(&part);
-                    }
-
-                    let is_complete = is_single_frame || body.len() == size;
-                    if is_complete {
-                        *arrived = *arrived - size - properties.len();
-                        *announced = *announced - size - properties.len();
-                        publish(
+        channel.content = match (
+            std::mem::replace(&mut channel.content, PartialPublish::None),
+            frame,
+        ) {
+            (PartialPublish::Method(method), Frame::Header(0, properties)) => {
+                publish(method, properties, Bytes::new())
+            }
+            (PartialPublish::Method(method), Frame::Header(size, properties)) => {
+                let max = self
+                    .setup
+                    .connection
+                    .agent()
+                    .gateway()
+                    .config()
+                    .amqp
+                    .message_bytes_max;
+                match usize::try_from(size).ok().filter(|size| *size <= max) {
+                    Some(size) => {
+                        *arrived += properties.len();
+                        *announced = *announced + size + properties.len();
+                        ReplyCode::RESOURCE_ERROR.ensure_within_limit(
+                            *announced <= INCOMPLETE_BYTES_MAX,
+                            "the channels have begun too many large messages at once",
+                        )?;
+                        PartialPublish::Body {
                             method,
                             properties,
-                            if is_single_frame { part } else { body.into() },
-                        )
-                    } else {
-                        PartialPublish::Body { method, properties, size, body }
+                            size,
+                            body: Vec::new(),
+                        }
+                    }
+                    None => {
+                        channel.mailbox.push(
+                            Command::TooLarge {
+                                size,
+                                size_max: max,
+                            },
+                            writer,
+                            0,
+                        );
+                        PartialPublish::Discarding(size)
                     }
                 }
-                (PartialPublish::Discarding(bytes_left), Frame::Body(part)) => {
-                    match bytes_left.saturating_sub(part.len() as u64) {
-                        0 => PartialPublish::None,
-                        bytes_left => PartialPublish::Discarding(bytes_left),
+            }
+            (
+                PartialPublish::Body {
+                    method,
+                    properties,
+                    size,
+                    mut body,
+                },
+                Frame::Body(part),
+            ) => {
+                ReplyCode::FRAME_ERROR.ensure(
+                    body.len() + part.len() <= size,
+                    "the body is longer than its header has announced",
+                )?;
+                *arrived += part.len();
+
+                // A body that comes in one frame is not copied.
+                let is_single_frame = part.len() == size;
+                if !is_single_frame {
+                    body.extend_from_slice(&part);
+                }
+
+                let is_complete = is_single_frame || body.len() == size;
+                if is_complete {
+                    *arrived = *arrived - size - properties.len();
+                    *announced = *announced - size - properties.len();
+                    publish(
+                        method,
+                        properties,
+                        if is_single_frame { part } else { body.into() },
+                    )
+                } else {
+                    PartialPublish::Body {
+                        method,
+                        properties,
+                        size,
+                        body,
                     }
                 }
-                (PartialPublish::None, _) => {
-                    return Err(unexpected_frame(
-                        "expected method frame, got non method frame instead",
-                    ));
+            }
+            (PartialPublish::Discarding(bytes_left), Frame::Body(part)) => {
+                match bytes_left.saturating_sub(part.len() as u64) {
+                    0 => PartialPublish::None,
+                    bytes_left => PartialPublish::Discarding(bytes_left),
                 }
-                (PartialPublish::Method(_), _) => return Err(unexpected_frame(EXPECTED_HEADER)),
-                _ => return Err(unexpected_frame(EXPECTED_BODY)),
-            };
+            }
+            (PartialPublish::None, _) => {
+                return Err(unexpected_frame(
+                    "expected method frame, got non method frame instead",
+                ));
+            }
+            (PartialPublish::Method(_), _) => return Err(unexpected_frame(EXPECTED_HEADER)),
+            _ => return Err(unexpected_frame(EXPECTED_BODY)),
+        };
         Ok(())
     }
 }
@@ -340,8 +392,10 @@ impl DuplexProtocol for ClientConnection {
     const NAME: &'static str = "amqp";
 
     fn check_login(&mut self, context: &mut Context<'_>) -> Result<(), CloseReason> {
-        Ok(ReplyCode::CONNECTION_FORCED
-            .ensure(self.logout.poll(context).is_pending(), "the authentication has ended")?)
+        Ok(ReplyCode::CONNECTION_FORCED.ensure(
+            self.logout.poll(context).is_pending(),
+            "the authentication has ended",
+        )?)
     }
 
     /// Handles the next complete frame of the input. Returns whether there was one.
@@ -357,13 +411,17 @@ impl DuplexProtocol for ClientConnection {
             format_args!("{{frame_too_large,{},{max}}}", len - codec::FRAME_OVERHEAD),
         )?;
 
-        let Some(bytes) = input.take(len) else { return Ok(false) };
+        let Some(bytes) = input.take(len) else {
+            return Ok(false);
+        };
         match codec::decode_frame(&bytes)? {
             (0, Frame::Heartbeat) => {}
             (0, Frame::Method(CONNECTION_CLOSE, _)) => return Err(CloseReason::ClientRequested),
             (0, Frame::Method(UPDATE_SECRET, arguments)) if self.token_renewal.is_none() => {
                 self.update_secret(
-                    fields::Reader(&arguments).long_string().map_err(Exception::from)?,
+                    fields::Reader(&arguments)
+                        .long_string()
+                        .map_err(Exception::from)?,
                 );
             }
             (0, Frame::Method(id, _)) => {
@@ -386,7 +444,10 @@ impl DuplexProtocol for ClientConnection {
 
     fn partial_message_bytes(&self, input: &InputBuffer) -> (usize, usize) {
         let IncompleteBytes { arrived, announced } = self.incomplete;
-        (arrived, announced - arrived + codec::frame_len(input.bytes()).unwrap_or(0))
+        (
+            arrived,
+            announced - arrived + codec::frame_len(input.bytes()).unwrap_or(0),
+        )
     }
 
     /// Drives the connection's channels and the check of a renewed token. An `Err` closes the connection.
@@ -400,15 +461,21 @@ impl DuplexProtocol for ClientConnection {
             return Err(ReplyCode::CONNECTION_FORCED.exception(cause).into());
         }
 
-        if let Some(Poll::Ready(new_logout)) =
-            self.token_renewal.as_mut().map(|renewal| renewal.poll_unpin(context))
+        if let Some(Poll::Ready(new_logout)) = self
+            .token_renewal
+            .as_mut()
+            .map(|renewal| renewal.poll_unpin(context))
         {
             let rejection = || {
-                ReplyCode::NOT_ALLOWED.exception("New secret was refused").caused_by(UPDATE_SECRET)
+                ReplyCode::NOT_ALLOWED
+                    .exception("New secret was refused")
+                    .caused_by(UPDATE_SECRET)
             };
             self.logout = new_logout.ok_or_else(rejection)?;
             self.token_renewal = None;
-            self.setup.writer.write(|output| put_method(output, 0, UPDATE_SECRET_OK, &[]));
+            self.setup
+                .writer
+                .write(|output| put_method(output, 0, UPDATE_SECRET_OK, &[]));
             self.check_login(context)?;
         }
 

@@ -32,7 +32,11 @@ impl ReplyCode {
     pub(crate) const NOT_IMPLEMENTED: ReplyCode = ReplyCode(540, "NOT_IMPLEMENTED");
 
     pub(crate) fn exception(self, reason: impl Display) -> Exception {
-        Exception { code: self, text: format!("{} - {reason}", self.1), cause: (0, 0) }
+        Exception {
+            code: self,
+            text: format!("{} - {reason}", self.1),
+            cause: (0, 0),
+        }
     }
 
     /// Like [`ReplyCode::ensure`], for a condition that enforces a limit. A violation is also logged and counted.
@@ -46,7 +50,11 @@ impl ReplyCode {
     }
 
     pub(crate) fn ensure(self, condition: bool, reason: impl Display) -> Result<(), Exception> {
-        if condition { Ok(()) } else { Err(self.exception(reason)) }
+        if condition {
+            Ok(())
+        } else {
+            Err(self.exception(reason))
+        }
     }
 }
 

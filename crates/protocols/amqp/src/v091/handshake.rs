@@ -56,12 +56,18 @@ pub(crate) async fn run_handshake(
     match negotiate(&mut client).await {
         Ok(setup) => {
             let caller = setup.connection.agent().caller().clone();
-            Ok((Box::pin(ClientConnection::new(setup).run(client.duplex)), Some(caller)))
+            Ok((
+                Box::pin(ClientConnection::new(setup).run(client.duplex)),
+                Some(caller),
+            ))
         }
         Err(HandshakeError::Io(error)) => Err(error),
         Err(HandshakeError::Rejected(exception)) => {
             tracing::debug!(reason = exception.text, "AMQP client refused");
-            client.duplex.writer().write(|output| put_close(output, 0, &exception));
+            client
+                .duplex
+                .writer()
+                .write(|output| put_close(output, 0, &exception));
             Ok(client.close())
         }
     }
@@ -81,7 +87,11 @@ async fn expect_method(
             .map(|frame| codec::decode_frame(&frame))
             .transpose()?
         {
-            None => client.duplex.flush_and_read().await.map_err(HandshakeError::Io)?,
+            None => client
+                .duplex
+                .flush_and_read()
+                .await
+                .map_err(HandshakeError::Io)?,
             Some((0, Frame::Method(id, arguments))) if id == expected => return Ok(arguments),
             Some((0, Frame::Heartbeat)) => {}
             Some(_) => {
@@ -95,8 +105,10 @@ async fn expect_method(
 
 /// Sends `connection.start`, with the broker's capabilities and SASL mechanisms.
 fn send_start(client: &UnauthenticatedClient) {
-    let capabilities: TableBuilder =
-        CAPABILITIES.into_iter().map(|name| (name.as_bytes(), Value::Bool(true))).collect();
+    let capabilities: TableBuilder = CAPABILITIES
+        .into_iter()
+        .map(|name| (name.as_bytes(), Value::Bool(true)))
+        .collect();
     let mut server_properties = TableBuilder::default();
     server_properties
         .put("capabilities", Value::Table(capabilities.table()))
@@ -118,7 +130,10 @@ fn send_start(client: &UnauthenticatedClient) {
         Field::Bytes(mechanisms),
         Field::Bytes(b"en_US"),
     ];
-    client.duplex.writer().write(|output| put_method(output, 0, CONNECTION_START, &fields));
+    client
+        .duplex
+        .writer()
+        .write(|output| put_method(output, 0, CONNECTION_START, &fields));
 }
 
 /// Returns the user and the password in a SASL response. `None` for a mechanism without them, or a malformed response.
@@ -127,7 +142,10 @@ fn parse_credentials<'a>(mechanism: &str, response: &'a [u8]) -> Option<(&'a str
         "PLAIN" => parse_sasl_plain(response),
         "AMQPLAIN" => {
             let table = Table::parse(response).ok()?;
-            Some((table.get("LOGIN")?.as_text()?, table.get("PASSWORD")?.as_text()?.as_bytes()))
+            Some((
+                table.get("LOGIN")?.as_text()?,
+                table.get("PASSWORD")?.as_text()?.as_bytes(),
+            ))
         }
         _ => None,
     }
@@ -165,8 +183,10 @@ async fn negotiate(client: &mut UnauthenticatedClient) -> Result<ConnectionSetup
     let login_error = || {
         ReplyCode::ACCESS_REFUSED.exception(format_args!("Login was refused using authentication mechanism {mechanism}. For details see the broker logfile."))
     };
-    let caller =
-        client.authenticate(user, password.unwrap_or_default()).await.ok_or_else(login_error)?;
+    let caller = client
+        .authenticate(user, password.unwrap_or_default())
+        .await
+        .ok_or_else(login_error)?;
 
     writer.write(|output| {
         put_method(
@@ -189,32 +209,46 @@ async fn negotiate(client: &mut UnauthenticatedClient) -> Result<ConnectionSetup
     let heartbeat = Duration::from_secs(heartbeat_seconds.into());
 
     // Zero asks for no limit of the client's own.
-    let frame_bytes_max = if frame_bytes_max == 0 { FRAME_BYTES_MAX } else { frame_bytes_max };
+    let frame_bytes_max = if frame_bytes_max == 0 {
+        FRAME_BYTES_MAX
+    } else {
+        frame_bytes_max
+    };
     let is_within_limits = channels_max <= CHANNELS_MAX
         && (FRAME_BYTES_MIN..=FRAME_BYTES_MAX).contains(&frame_bytes_max);
     ReplyCode::NOT_ALLOWED.ensure(is_within_limits, format_args!("channel_max is at most {CHANNELS_MAX}, and frame_max is {FRAME_BYTES_MIN} to {FRAME_BYTES_MAX}"))?;
 
     let open_arguments = expect_method(client, CONNECTION_OPEN).await?;
-    let client_name =
-        client_properties.get("connection_name").and_then(Value::as_text).unwrap_or("amqp");
+    let client_name = client_properties
+        .get("connection_name")
+        .and_then(Value::as_text)
+        .unwrap_or("amqp");
     if let Some(reason) = client.connection_counts.user_limit_error(&caller) {
-        return Err(ReplyCode::NOT_ALLOWED.exception(reason).caused_by(CONNECTION_OPEN).into());
+        return Err(ReplyCode::NOT_ALLOWED
+            .exception(reason)
+            .caused_by(CONNECTION_OPEN)
+            .into());
     }
     let agent = AmqpAgent::new(Agent::new(
         client.gateway.clone(),
         caller,
         truncate_name(client_name).into(),
     ));
-    let connection =
-        agent.connect(Reader(&open_arguments).text()?).map_err(|error| match error.kind {
-            Kind::NotFound => {
-                ReplyCode::NOT_ALLOWED.exception(error.message).caused_by(CONNECTION_OPEN)
-            }
+    let connection = agent
+        .connect(Reader(&open_arguments).text()?)
+        .map_err(|error| match error.kind {
+            Kind::NotFound => ReplyCode::NOT_ALLOWED
+                .exception(error.message)
+                .caused_by(CONNECTION_OPEN),
             _ => error.into(),
         })?;
 
     // A broker without authentication takes the client's word for its user name.
-    let claimed_user = if client.gateway.guard().is_auth_disabled() { user } else { None };
+    let claimed_user = if client.gateway.guard().is_auth_disabled() {
+        user
+    } else {
+        None
+    };
     let handshake = HandshakeInfo {
         protocol: "AMQP 0-9-1".to_owned(),
         user: claimed_user.map_or(connection.user(), truncate_name).into(),
@@ -231,11 +265,15 @@ async fn negotiate(client: &mut UnauthenticatedClient) -> Result<ConnectionSetup
 
     let limit_check = connection.complete_handshake(handshake).await;
     limit_check.map_err(|error| {
-        ReplyCode::NOT_ALLOWED.exception(error.message).caused_by(CONNECTION_OPEN)
+        ReplyCode::NOT_ALLOWED
+            .exception(error.message)
+            .caused_by(CONNECTION_OPEN)
     })?;
 
     writer.write(|output| put_method(output, 0, CONNECTION_OPEN_OK, &[Field::ShortString("")]));
-    client.duplex.enable_heartbeats(codec::HEARTBEAT, heartbeat / 2, 2 * heartbeat);
+    client
+        .duplex
+        .enable_heartbeats(codec::HEARTBEAT, heartbeat / 2, 2 * heartbeat);
 
     let capabilities = client_properties.get("capabilities");
     let has_capability = |client_name| matches!(&capabilities, Some(Value::Table(table)) if table.get(client_name) == Some(Value::Bool(true)));
@@ -246,7 +284,11 @@ async fn negotiate(client: &mut UnauthenticatedClient) -> Result<ConnectionSetup
         bearer_connection_info: (user == Some(listeners::BEARER_USER)
             && !client.gateway.guard().is_auth_disabled())
         .then_some(client.connection_info),
-        channels_max: if channels_max == 0 { CHANNELS_MAX } else { channels_max },
+        channels_max: if channels_max == 0 {
+            CHANNELS_MAX
+        } else {
+            channels_max
+        },
         frame_bytes_max: frame_bytes_max as usize,
         supports_blocked: has_capability("connection.blocked"),
         supports_cancel_notify: has_capability("consumer_cancel_notify"),

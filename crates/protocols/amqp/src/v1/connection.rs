@@ -51,7 +51,9 @@ impl ClientConnection {
     pub(super) async fn run(mut self, mut duplex: DuplexConnection) {
         let gateway = self.setup.connection.agent().gateway().clone();
         duplex.input.charge_to(
-            gateway.budget().quota_owner(self.setup.connection.agent().caller(), "amqp"),
+            gateway
+                .budget()
+                .quota_owner(self.setup.connection.agent().caller(), "amqp"),
         );
         let end = duplex.run(gateway.budget(), &mut self).await;
         Box::pin(self.close(duplex, end)).await;
@@ -59,7 +61,9 @@ impl ClientConnection {
 
     /// Waits until the sessions have finished, sends `close` with the first error, and closes the socket. `end` is `None` if the socket has ended, and `Some(None)` after the client's `close`.
     async fn close(mut self, mut duplex: DuplexConnection, end: Option<Option<AmqpError>>) {
-        let ConnectionSetup { connection, writer, .. } = &*self.setup;
+        let ConnectionSetup {
+            connection, writer, ..
+        } = &*self.setup;
         let is_connected = end.is_some();
         let mut cause = end.flatten();
         for (_, mailbox) in self.mailboxes.drain() {
@@ -79,9 +83,15 @@ impl ClientConnection {
             .gateway()
             .unavailable_reason()
             .map_or(CLOSING_TIME, |_| CLOSING_TIME / 100);
-        if duplex.finish(connection.run_final_work(finish_timeout, finish_sessions)).await.is_none()
+        if duplex
+            .finish(connection.run_final_work(finish_timeout, finish_sessions))
+            .await
+            .is_none()
         {
-            cause = cause.or(Some(amqp_error(CONNECTION_FORCED, "the cluster does not answer")));
+            cause = cause.or(Some(amqp_error(
+                CONNECTION_FORCED,
+                "the cluster does not answer",
+            )));
         }
 
         if is_connected {
@@ -89,7 +99,9 @@ impl ClientConnection {
                 CLOSE,
                 [cause.as_ref().map(AmqpError::to_value).unwrap_or_default()],
             );
-            duplex.finish(async { writer.write(|output| put_frame(output, 0, &close, 0)) }).await;
+            duplex
+                .finish(async { writer.write(|output| put_frame(output, 0, &close, 0)) })
+                .await;
         }
 
         drop(self);
@@ -109,7 +121,11 @@ impl ClientConnection {
         )?;
 
         let mailbox = self.mailboxes.entry(channel).or_default().clone();
-        self.sessions.push(Session::new(self.setup.clone(), channel).run(mailbox).boxed());
+        self.sessions.push(
+            Session::new(self.setup.clone(), channel)
+                .run(mailbox)
+                .boxed(),
+        );
         Ok(())
     }
 }
@@ -129,14 +145,18 @@ impl DuplexProtocol for ClientConnection {
 
     /// Passes the next complete frame of the input to its session. Returns whether there was one. `Err(None)` means that the client has closed the connection.
     fn take_frame(&mut self, input: &mut InputBuffer) -> Result<bool, Option<AmqpError>> {
-        let Some(len) = frames::frame_len(input.bytes()) else { return Ok(false) };
+        let Some(len) = frames::frame_len(input.bytes()) else {
+            return Ok(false);
+        };
         require(
             len <= FRAME_BYTES_MAX as usize,
             "amqp:connection:framing-error",
             format_args!("a frame has at most {FRAME_BYTES_MAX} bytes"),
         )?;
 
-        let Some(bytes) = input.take(len) else { return Ok(false) };
+        let Some(bytes) = input.take(len) else {
+            return Ok(false);
+        };
         let (channel, body) = frames::split_frame(&bytes).map_err(AmqpError::from)?;
         // An empty frame is a heartbeat.
         if body.is_empty() {
@@ -157,7 +177,10 @@ impl DuplexProtocol for ClientConnection {
         }
 
         let mailbox = self.mailboxes.get(&channel).ok_or_else(|| {
-            amqp_error(NOT_ALLOWED, format_args!("channel {channel} has no session"))
+            amqp_error(
+                NOT_ALLOWED,
+                format_args!("channel {channel} has no session"),
+            )
         })?;
         mailbox.push(Some(bytes.slice_ref(body)), &self.setup.writer, len);
         if code == END {

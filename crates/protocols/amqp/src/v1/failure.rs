@@ -27,7 +27,10 @@ pub(super) fn amqp_error(condition: &'static str, text: impl Display) -> AmqpErr
     if condition.ends_with("-exceeded") {
         broker::refusals::record_limit_hit("amqp", &text);
     }
-    AmqpError { condition, description: text.to_string() }
+    AmqpError {
+        condition,
+        description: text.to_string(),
+    }
 }
 
 /// Fails with the AMQP 1.0 error `condition` unless `is_satisfied`.
@@ -36,7 +39,11 @@ pub(super) fn require(
     condition: &'static str,
     text: impl Display,
 ) -> Result<(), AmqpError> {
-    if is_satisfied { Ok(()) } else { Err(amqp_error(condition, text)) }
+    if is_satisfied {
+        Ok(())
+    } else {
+        Err(amqp_error(condition, text))
+    }
 }
 
 impl AmqpError {
@@ -53,7 +60,11 @@ impl AmqpError {
 
     /// Returns `Err` for an error that has to end the connection, and `Ok` for one that ends only a link or rejects a message.
     pub(super) fn propagate_if_fatal(self) -> Result<AmqpError, AmqpError> {
-        if self.condition == CONNECTION_FORCED { Err(self) } else { Ok(self) }
+        if self.condition == CONNECTION_FORCED {
+            Err(self)
+        } else {
+            Ok(self)
+        }
     }
 }
 

@@ -48,7 +48,9 @@ pub fn split_frame(bytes: &[u8]) -> Result<(u16, &[u8]), Malformed> {
     // Skips the extended header. Its size is in words of four bytes, and includes the two that are read.
     reader.bytes(
         4 * usize::from(
-            header_words.checked_sub(2).ok_or(Malformed("a frame's body begins in its header"))?,
+            header_words
+                .checked_sub(2)
+                .ok_or(Malformed("a frame's body begins in its header"))?,
         ),
     )?;
     Ok((channel, reader.0))

@@ -35,7 +35,10 @@ const SOLE_CONNECTION: &str = "sole-connection-for-container";
 const FRAME_BYTES_MIN: usize = 512;
 
 fn send_frame(client: &UnauthenticatedClient, performative: &Value<'_>) {
-    client.duplex.writer().write(|output| put_frame(output, 0, performative, 0));
+    client
+        .duplex
+        .writer()
+        .write(|output| put_frame(output, 0, performative, 0));
 }
 
 /// Waits for the next frame that is no heartbeat, and returns its body.
@@ -70,13 +73,19 @@ async fn authenticate_with_sasl(client: &mut UnauthenticatedClient) -> io::Resul
         ("PLAIN", true),
         ("ANONYMOUS", client.gateway.guard().is_auth_disabled()),
     ];
-    client.duplex.writer().write(|output| output.tail().extend(SASL_HEADER));
+    client
+        .duplex
+        .writer()
+        .write(|output| output.tail().extend(SASL_HEADER));
     send_frame(
         client,
         &Value::composite(
             SASL_MECHANISMS,
             [Value::symbols(&Vec::from_iter(
-                mechanisms.iter().filter(|(_, is_offered)| *is_offered).map(|(name, _)| *name),
+                mechanisms
+                    .iter()
+                    .filter(|(_, is_offered)| *is_offered)
+                    .map(|(name, _)| *name),
             ))],
         ),
     );
@@ -84,20 +93,27 @@ async fn authenticate_with_sasl(client: &mut UnauthenticatedClient) -> io::Resul
     let body = read_frame_body(client).await?;
     let init = decode_expected(&body, SASL_INIT)?;
     let is_plain = init.field(sasl_init::MECHANISM).contains_symbol("PLAIN");
-    let initial_response =
-        if is_plain { init.field(sasl_init::INITIAL_RESPONSE).binary() } else { None };
+    let initial_response = if is_plain {
+        init.field(sasl_init::INITIAL_RESPONSE).binary()
+    } else {
+        None
+    };
     let (user, password) = initial_response.and_then(parse_sasl_plain).unzip();
-    let caller = client.authenticate(user, password.unwrap_or_default()).await;
+    let caller = client
+        .authenticate(user, password.unwrap_or_default())
+        .await;
     // The outcome code is 0 for success, and 1 for failed authentication.
     send_frame(
         client,
         &Value::composite(SASL_OUTCOME, [Value::Unsigned(caller.is_none().into(), 1)]),
     );
-    Ok(if caller.is_some() && client.read_protocol_header().await? == HEADER {
-        caller
-    } else {
-        None
-    })
+    Ok(
+        if caller.is_some() && client.read_protocol_header().await? == HEADER {
+            caller
+        } else {
+            None
+        },
+    )
 }
 
 /// Authenticates the client, exchanges `open` frames, and returns the future that serves the connection. `header` is the protocol header
@@ -121,7 +137,10 @@ pub(crate) async fn run_handshake(
         return Ok(client.close());
     };
 
-    client.duplex.writer().write(|output| output.tail().extend(HEADER));
+    client
+        .duplex
+        .writer()
+        .write(|output| output.tail().extend(HEADER));
     let body = read_frame_body(&mut client).await?;
     let client_open = decode_expected(&body, OPEN)?;
     let connection = connect_to_vhost(&client, caller, &client_open).await;
@@ -143,8 +162,10 @@ pub(crate) async fn run_handshake(
     ];
 
     if connection.is_err() {
-        properties
-            .extend([Value::Symbol("amqp:connection-establishment-failed"), Value::Bool(true)]);
+        properties.extend([
+            Value::Symbol("amqp:connection-establishment-failed"),
+            Value::Bool(true),
+        ]);
     }
 
     let container = format!("walser-{}", client.gateway.node_id());
@@ -158,7 +179,12 @@ pub(crate) async fn run_handshake(
         Value::uint(u32::from(HEARTBEAT_SECONDS) * 1_000),
         Value::Null,
         Value::Null,
-        Value::symbols(&["ANONYMOUS-RELAY", "DELAYED_DELIVERY", "SHARED-SUBS", SOLE_CONNECTION]),
+        Value::symbols(&[
+            "ANONYMOUS-RELAY",
+            "DELAYED_DELIVERY",
+            "SHARED-SUBS",
+            SOLE_CONNECTION,
+        ]),
         Value::Null,
         Value::Map(properties),
     ];
@@ -169,7 +195,11 @@ pub(crate) async fn run_handshake(
             client.duplex.enable_heartbeats(
                 HEARTBEAT,
                 Duration::from_millis(
-                    client_open.field(open::IDLE_TIME_OUT).number::<u64>().unwrap_or(0) / 2,
+                    client_open
+                        .field(open::IDLE_TIME_OUT)
+                        .number::<u64>()
+                        .unwrap_or(0)
+                        / 2,
                 ),
                 2 * idle_timeout,
             );
@@ -192,12 +222,18 @@ pub(crate) async fn run_handshake(
                 )),
             };
             let caller = setup.connection.agent().caller().clone();
-            Ok((Box::pin(ClientConnection::new(setup).run(client.duplex)), Some(caller)))
+            Ok((
+                Box::pin(ClientConnection::new(setup).run(client.duplex)),
+                Some(caller),
+            ))
         }
         Err(rejection) => {
-            let error_info = [Value::Symbol("invalid-field"), Value::Symbol("container-id")]
-                .into_iter()
-                .filter(|_| rejection.condition == INVALID_FIELD);
+            let error_info = [
+                Value::Symbol("invalid-field"),
+                Value::Symbol("container-id"),
+            ]
+            .into_iter()
+            .filter(|_| rejection.condition == INVALID_FIELD);
             let error = Value::composite(
                 ERROR,
                 [
@@ -218,7 +254,10 @@ async fn connect_to_vhost(
     caller: Caller,
     client_open: &Value<'_>,
 ) -> Result<VhostConnection, AmqpError> {
-    let container = client_open.field(open::CONTAINER_ID).text().unwrap_or_default();
+    let container = client_open
+        .field(open::CONTAINER_ID)
+        .text()
+        .unwrap_or_default();
     require(
         container.len() <= gateway::limits::ID_BYTES_MAX,
         INVALID_FIELD,
@@ -235,17 +274,24 @@ async fn connect_to_vhost(
         .unwrap_or(DEFAULT_HOST);
     let connection = AmqpAgent::new(Agent::new(client.gateway.clone(), caller, container.into()))
         .connect(vhost)?;
-    let limit_check =
-        connection.complete_handshake(HandshakeInfo::new("AMQP 1-0", connection.user())).await;
+    let limit_check = connection
+        .complete_handshake(HandshakeInfo::new("AMQP 1-0", connection.user()))
+        .await;
     limit_check.map_err(|error| amqp_error(LIMIT_EXCEEDED, error.message))?;
 
     // An exclusive queue is a lock across the cluster. The ids that Qpid JMS makes up need none.
-    if client_open.field(open::DESIRED_CAPABILITIES).contains_symbol(SOLE_CONNECTION)
+    if client_open
+        .field(open::DESIRED_CAPABILITIES)
+        .contains_symbol(SOLE_CONNECTION)
         && !container.starts_with("ID:")
     {
         let name = format!("jms.client.{}", encode_for_queue_name(container));
         connection
-            .declare_queue(NewQueue { name: &name, is_exclusive: true, ..NewQueue::default() })
+            .declare_queue(NewQueue {
+                name: &name,
+                is_exclusive: true,
+                ..NewQueue::default()
+            })
             .await
             .map_err(|error| match error.kind {
                 Kind::NotHeld => amqp_error(INVALID_FIELD, "another connection has this client id"),

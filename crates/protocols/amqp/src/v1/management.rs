@@ -29,7 +29,10 @@ impl Response {
     fn new(status: &'static str, body: &Value<'_>) -> Response {
         let mut encoded = Vec::new();
         body.write(&mut encoded);
-        Response { status, body: encoded }
+        Response {
+            status,
+            body: encoded,
+        }
     }
 
     fn empty() -> Response {
@@ -57,7 +60,12 @@ impl Response {
 }
 
 fn text_keyed_map<'a>(entries: impl IntoIterator<Item = (&'a str, Value<'a>)>) -> Value<'a> {
-    Value::Map(entries.into_iter().flat_map(|(name, value)| [Value::Text(name), value]).collect())
+    Value::Map(
+        entries
+            .into_iter()
+            .flat_map(|(name, value)| [Value::Text(name), value])
+            .collect(),
+    )
 }
 
 /// Carries out one request to RabbitMQ's `/management` address, and turns its error into a response where possible.
@@ -67,7 +75,9 @@ pub(super) async fn handle_request(
     target: &str,
     body: &Value<'_>,
 ) -> Result<Response> {
-    dispatch_request(connection, method, target, body).await.or_else(Response::from_error)
+    dispatch_request(connection, method, target, body)
+        .await
+        .or_else(Response::from_error)
 }
 
 /// Passes a request to RabbitMQ's `/management` address to its handler, by the HTTP-like `method` and the path in `target`.
@@ -85,16 +95,22 @@ async fn dispatch_request(
     match (method, &*Vec::from_iter(path.split('/').skip(1))) {
         ("GET", ["queues", name]) => {
             let queue = connection.authorized_queue(&decode_name(name)?, Action::Describe)?;
-            Ok(queue_response(connection, "200", &queue, &connection.count_messages(&queue).await?))
+            Ok(queue_response(
+                connection,
+                "200",
+                &queue,
+                &connection.count_messages(&queue).await?,
+            ))
         }
         ("PUT", ["queues", name]) => declare_queue(connection, &decode_name(name)?, body).await,
         ("DELETE", ["queues", name]) => connection
             .delete_queue_with(&decode_name(name)?, DeleteConditions::NONE)
             .await
             .map(Response::message_count),
-        ("DELETE", ["queues", name, "messages"]) => {
-            connection.purge_queue(&decode_name(name)?).await.map(Response::message_count)
-        }
+        ("DELETE", ["queues", name, "messages"]) => connection
+            .purge_queue(&decode_name(name)?)
+            .await
+            .map(Response::message_count),
         ("PUT", ["exchanges", name]) => {
             declare_exchange(connection, &decode_name(name)?, body).await
         }
@@ -105,12 +121,15 @@ async fn dispatch_request(
         ("POST", ["bindings"]) => bind(connection, body).await,
         ("GET", ["bindings"]) => {
             // In a query, unlike in a path, `+` stands for a space.
-            list_bindings(connection, &BindingName::parse(&query.replace('+', "%20"), '&')?)
+            list_bindings(
+                connection,
+                &BindingName::parse(&query.replace('+', "%20"), '&')?,
+            )
         }
         ("DELETE", ["bindings", name]) => unbind(connection, &BindingName::parse(name, ';')?).await,
-        _ => {
-            Err(Kind::Invalid.error(format_args!("Walser does not serve {method:.10} {path:.200}")))
-        }
+        _ => Err(Kind::Invalid.error(format_args!(
+            "Walser does not serve {method:.10} {path:.200}"
+        ))),
     }
 }
 
@@ -158,7 +177,9 @@ fn with_field(argument: &Value<'_>, put: &mut dyn FnMut(fields::Value<'_>)) -> O
 /// Converts the encoded arguments of a queue or a binding to an AMQP 1.0 map, without those that the broker has added for itself.
 fn arguments_to_map(table: &[u8]) -> Value<'_> {
     let visible = topology::parse_table(table).filter(|(name, _)| {
-        topology::INTERNAL_ARGUMENTS.iter().all(|internal| *name != internal.as_bytes())
+        topology::INTERNAL_ARGUMENTS
+            .iter()
+            .all(|internal| *name != internal.as_bytes())
     });
     table_to_map(visible)
 }
@@ -207,7 +228,12 @@ async fn declare_queue(
     } else {
         connection.count_messages(&queue).await?
     };
-    Ok(queue_response(connection, if is_new { "201" } else { "200" }, &queue, &depth))
+    Ok(queue_response(
+        connection,
+        if is_new { "201" } else { "200" },
+        &queue,
+        &depth,
+    ))
 }
 
 /// Builds the response that describes a queue to RabbitMQ's AMQP 1.0 clients, with the leader and the replicas of its first partition.
@@ -218,7 +244,9 @@ fn queue_response(
     depth: &Depth,
 ) -> Response {
     let image = connection.agent().gateway().image();
-    let partition = image.topic_by_id(queue.topic).and_then(|topic| topic.partition(0));
+    let partition = image
+        .topic_by_id(queue.topic)
+        .and_then(|topic| topic.partition(0));
     let leader = partition
         .and_then(|partition| partition.leader)
         .map(crate::naming::node_name)
@@ -240,9 +268,23 @@ fn queue_response(
         ("type", Value::Text(queue.arguments.kind.name())),
         ("arguments", arguments_to_map(&declaration.arguments)),
         ("leader", Value::Text(&leader)),
-        ("replicas", Value::Array(replicas.iter().map(|replica| Value::Text(replica)).collect())),
-        ("message_count", Value::Unsigned(depth.ready.unsigned_abs(), 8)),
-        ("consumer_count", Value::uint(depth.consumers.len().try_into().unwrap_or(u32::MAX))),
+        (
+            "replicas",
+            Value::Array(
+                replicas
+                    .iter()
+                    .map(|replica| Value::Text(replica))
+                    .collect(),
+            ),
+        ),
+        (
+            "message_count",
+            Value::Unsigned(depth.ready.unsigned_abs(), 8),
+        ),
+        (
+            "consumer_count",
+            Value::uint(depth.consumers.len().try_into().unwrap_or(u32::MAX)),
+        ),
     ]);
     Response::new(status, &body)
 }
@@ -262,23 +304,38 @@ async fn declare_exchange(
         is_internal: body.get("internal").is_true(),
         arguments: arguments.table(),
     };
-    connection.declare_exchange(new_exchange).await.map(|_| Response::empty())
+    connection
+        .declare_exchange(new_exchange)
+        .await
+        .map(|_| Response::empty())
 }
 
 /// Handles `POST /bindings`, which binds a queue or an exchange to an exchange.
 async fn bind(connection: &VhostConnection, body: &Value<'_>) -> Result<Response> {
-    let short_string = |name| body.get(name).text().filter(|value| value.len() <= u8::MAX.into());
+    let short_string = |name| {
+        body.get(name)
+            .text()
+            .filter(|value| value.len() <= u8::MAX.into())
+    };
     let queue = short_string("destination_queue").map(|name| Target::Queue(name.into()));
     let target = queue
         .or_else(|| short_string("destination_exchange").map(|name| Target::Exchange(name.into())));
-    let ((source, key), target) =
-        short_string("source").zip(short_string("binding_key")).zip(target).ok_or_else(|| {
+    let ((source, key), target) = short_string("source")
+        .zip(short_string("binding_key"))
+        .zip(target)
+        .ok_or_else(|| {
             Kind::Invalid.error(
                 "a binding needs a source, a key and a destination of at most 255 bytes each",
             )
         })?;
     connection
-        .set_binding(source, key, target, parse_arguments(body)?.table(), BindingChange::Bind)
+        .set_binding(
+            source,
+            key,
+            target,
+            parse_arguments(body)?.table(),
+            BindingChange::Bind,
+        )
         .await
         .map(|_| Response::empty())
 }
@@ -295,8 +352,12 @@ struct BindingName {
 impl BindingName {
     /// Parses RabbitMQ's form `src=…;dstq=…;key=…;args=…`, where `dste` in place of `dstq` names an exchange. A query has `&` as its `separator`.
     fn parse(text: &str, separator: char) -> Result<BindingName> {
-        let field =
-            |name| percent_decode(text.split(separator).find_map(|pair| pair.strip_prefix(name))?);
+        let field = |name| {
+            percent_decode(
+                text.split(separator)
+                    .find_map(|pair| pair.strip_prefix(name))?,
+            )
+        };
         let parse = || {
             let queue = field("dstq=").map(|name| Target::Queue(name.into()));
             Some(BindingName {
@@ -314,7 +375,9 @@ impl BindingName {
     /// The bindings with this name, whatever their arguments.
     fn find_bindings(&self, connection: &VhostConnection) -> Vec<std::sync::Arc<Binding>> {
         let image = connection.agent().gateway().image();
-        let bindings = image.topology().bindings_to(connection.vhost(), &self.target);
+        let bindings = image
+            .topology()
+            .bindings_to(connection.vhost(), &self.target);
         bindings
             .filter(|binding| *binding.source.local == self.source && *binding.key == self.key)
             .cloned()
@@ -346,7 +409,9 @@ fn list_bindings(connection: &VhostConnection, name: &BindingName) -> Result<Res
 
     let bindings = name.find_bindings(connection);
     let locations = Vec::from_iter(
-        bindings.iter().map(|binding| format!("{path};args={}", arguments_digest(binding))),
+        bindings
+            .iter()
+            .map(|binding| format!("{path};args={}", arguments_digest(binding))),
     );
     let entries = bindings.iter().zip(&locations).map(|(binding, location)| {
         text_keyed_map([

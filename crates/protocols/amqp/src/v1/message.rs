@@ -72,8 +72,10 @@ impl<'a> IncomingMessage<'a> {
     /// A body of one binary or one string is unwrapped, so that other protocols get its plain bytes. Any other body stays encoded. `sections` gets one byte that says which, followed by the encoded annotations and properties.
     pub fn parse(payload: &'a [u8]) -> Result<IncomingMessage<'a>, Malformed> {
         let mut reader = Reader(payload);
-        let mut message =
-            IncomingMessage { sections: vec![BODY_IS_ENCODED], ..IncomingMessage::default() };
+        let mut message = IncomingMessage {
+            sections: vec![BODY_IS_ENCODED],
+            ..IncomingMessage::default()
+        };
         let mut previous_code = 0;
         while !reader.0.is_empty() {
             let rest = reader.0;
@@ -84,10 +86,14 @@ impl<'a> IncomingMessage<'a> {
                 || code < previous_code
                 || (code == previous_code && code < DATA_SECTION)
             {
-                return Err(Malformed("the sections of a message are unknown or out of order"));
+                return Err(Malformed(
+                    "the sections of a message are unknown or out of order",
+                ));
             }
             if code < DATA_SECTION && payload.len() - reader.0.len() > SECTIONS_BYTES_MAX {
-                return Err(Malformed("the sections before the body take more than 64 KiB"));
+                return Err(Malformed(
+                    "the sections before the body take more than 64 KiB",
+                ));
             }
 
             let decode_section = || Value::read(&mut Reader(section));
@@ -132,7 +138,10 @@ impl<'a> IncomingMessage<'a> {
         Some((
             self.properties.field(property::TO).text()?,
             // 1 is a topic, and 3 a temporary topic.
-            matches!(self.annotations.get("x-opt-jms-dest").number(), Some(1 | 3_u8)),
+            matches!(
+                self.annotations.get("x-opt-jms-dest").number(),
+                Some(1 | 3_u8)
+            ),
         ))
     }
 
@@ -168,7 +177,9 @@ impl<'a> IncomingMessage<'a> {
     /// The value in its body.
     pub(super) fn body_value(&self) -> Result<Value<'a>, Malformed> {
         let small = self.body.get(..SECTIONS_BYTES_MAX).unwrap_or(self.body);
-        Ok(Value::read(&mut Reader(small))?.without_descriptor().clone())
+        Ok(Value::read(&mut Reader(small))?
+            .without_descriptor()
+            .clone())
     }
 
     /// Converts this AMQP 1.0 message to the broker's form, for publishing to `exchange` with `key`. That has AMQP 0-9-1 properties, derived here, and keeps the original sections too. `origin` is the sending container, which JMS's `noLocal` needs.
@@ -189,8 +200,13 @@ impl<'a> IncomingMessage<'a> {
         for [name, value] in self.application_properties.entries() {
             let name = name.text().filter(|name| name.len() <= u8::MAX.into());
             // AMQP 0-9-1 has no UUID, so other protocols get its text.
-            let uuid = matches!(value, Value::Uuid(_)).then(|| id_to_string(value)).flatten();
-            let field = uuid.as_deref().map(fields::Value::text).or_else(|| value_to_field(value));
+            let uuid = matches!(value, Value::Uuid(_))
+                .then(|| id_to_string(value))
+                .flatten();
+            let field = uuid
+                .as_deref()
+                .map(fields::Value::text)
+                .or_else(|| value_to_field(value));
             if let Some((name, value)) = name.zip(field) {
                 table.put(name, value);
             }
@@ -198,10 +214,17 @@ impl<'a> IncomingMessage<'a> {
 
         let message_id = id_to_string(fields_section.field(property::MESSAGE_ID));
         let correlation_id = id_to_string(fields_section.field(property::CORRELATION_ID));
-        let reply_to = fields_section.field(property::REPLY_TO).text().map(address::to_queue_name);
-        let ttl = header.field(header_field::TTL).number::<u32>().map(|ms| ms.to_string());
+        let reply_to = fields_section
+            .field(property::REPLY_TO)
+            .text()
+            .map(address::to_queue_name);
+        let ttl = header
+            .field(header_field::TTL)
+            .number::<u32>()
+            .map(|ms| ms.to_string());
         fn short_string(text: Option<&str>) -> Option<&[u8]> {
-            text.map(str::as_bytes).filter(|bytes| bytes.len() <= u8::MAX.into())
+            text.map(str::as_bytes)
+                .filter(|bytes| bytes.len() <= u8::MAX.into())
         }
 
         let is_jms = *self.annotations.get("x-opt-jms-msg-type") != Value::Null;
@@ -215,9 +238,16 @@ impl<'a> IncomingMessage<'a> {
                     .or(is_encoded.then_some("amqp-1.0")),
             ),
             headers: Some(table.table()).filter(|table| !table.encoded().is_empty()),
-            delivery_mode: Some(if header.field(header_field::DURABLE).is_true() { 2 } else { 1 }),
+            delivery_mode: Some(if header.field(header_field::DURABLE).is_true() {
+                2
+            } else {
+                1
+            }),
             // JMS leaves its default priority of 4 out.
-            priority: header.field(header_field::PRIORITY).number().or(is_jms.then_some(4)),
+            priority: header
+                .field(header_field::PRIORITY)
+                .number()
+                .or(is_jms.then_some(4)),
             correlation_id: short_string(correlation_id.as_deref()),
             reply_to: short_string(reply_to.as_deref()),
             expiration: short_string(ttl.as_deref()),
@@ -352,10 +382,14 @@ pub fn encode_delivery_prefix(
 ) -> Vec<u8> {
     let properties = message.parsed_properties();
     let mut out = Vec::with_capacity(256);
-    let ttl = properties.expiration.and_then(|text| str::from_utf8(text).ok()?.parse().ok());
+    let ttl = properties
+        .expiration
+        .and_then(|text| str::from_utf8(text).ok()?.parse().ok());
     let header = [
         Value::Bool(properties.delivery_mode == Some(2)),
-        properties.priority.map_or(Value::Null, |priority| Value::Unsigned(priority.into(), 1)),
+        properties
+            .priority
+            .map_or(Value::Null, |priority| Value::Unsigned(priority.into(), 1)),
         ttl.map_or(Value::Null, Value::uint),
         Value::Bool(is_first_acquirer),
         Value::uint(failed_deliveries),
@@ -366,7 +400,11 @@ pub fn encode_delivery_prefix(
         .sections
         .and_then(<[u8]>::split_first)
         .filter(|(body_kind, encoded_sections)| {
-            let encoded_body = if **body_kind == BODY_IS_ENCODED { message.body } else { &[] };
+            let encoded_body = if **body_kind == BODY_IS_ENCODED {
+                message.body
+            } else {
+                &[]
+            };
             has_only_verified_user_id(properties.user_id, encoded_sections, encoded_body)
                 == Ok(true)
         })
@@ -386,7 +424,11 @@ pub fn encode_delivery_prefix(
         _ => out.extend([0, 0x53, 0x75, 0xb0]),
     }
 
-    out.extend(u32::try_from(message.body.len()).unwrap_or(u32::MAX).to_be_bytes());
+    out.extend(
+        u32::try_from(message.body.len())
+            .unwrap_or(u32::MAX)
+            .to_be_bytes(),
+    );
     out
 }
 
@@ -424,9 +466,16 @@ fn convertible_headers<'a>(
     properties: &Properties<'a>,
 ) -> impl Iterator<Item = (&'a str, Value<'a>)> {
     let mut seen = HashSet::new();
-    properties.headers.into_iter().flatten().filter_map(move |(name, value)| {
-        str::from_utf8(name).ok().filter(|name| seen.insert(*name)).zip(field_to_value(value))
-    })
+    properties
+        .headers
+        .into_iter()
+        .flatten()
+        .filter_map(move |(name, value)| {
+            str::from_utf8(name)
+                .ok()
+                .filter(|name| seen.insert(*name))
+                .zip(field_to_value(value))
+        })
 }
 
 /// As in RabbitMQ, headers that begin with `x-` are annotations.
@@ -448,7 +497,11 @@ fn put_annotations<'a>(
 
     // A broker must not change the publisher's own sections, so an id that it has derived becomes an annotation.
     let annotates_id = message.has_derived_id && sections.is_some();
-    let derived_id = if annotates_id { properties.message_id } else { None };
+    let derived_id = if annotates_id {
+        properties.message_id
+    } else {
+        None
+    };
     let derived_id = derived_id.and_then(|bytes| str::from_utf8(bytes).ok());
     broker_annotations.extend(derived_id.map(|id| ("x-message-id", Value::Text(id))));
 
@@ -473,12 +526,16 @@ fn put_annotations<'a>(
     {
         Some((type_code, content)) => {
             // Skips the map's count, which has one byte or four. The values stay as they are encoded.
-            let mut map =
-                Reader(content.get(if type_code == 0xc1 { 1 } else { 4 }..).unwrap_or_default());
+            let mut map = Reader(
+                content
+                    .get(if type_code == 0xc1 { 1 } else { 4 }..)
+                    .unwrap_or_default(),
+            );
             while let (start, Ok(key), Ok(_)) = (map.0, Value::read(&mut map), skip_value(&mut map))
             {
-                let is_replaced =
-                    broker_annotations.iter().any(|(name, _)| key.text() == Some(*name));
+                let is_replaced = broker_annotations
+                    .iter()
+                    .any(|(name, _)| key.text() == Some(*name));
                 if !is_replaced {
                     publisher_entries.extend(start.get(..start.len() - map.0.len()));
                 }
@@ -490,13 +547,20 @@ fn put_annotations<'a>(
 
     // The descriptor of the section, and then a map.
     out.extend([0, 0x53, 0x72]);
-    put_compound(out, 0xd1, 2 * (broker_annotations.len() + publisher_entries.len()), |out| {
-        publisher_entries.iter().for_each(|entry| out.extend_from_slice(entry));
-        broker_annotations
-            .into_iter()
-            .flat_map(|(name, value)| [Value::Symbol(name), value])
-            .for_each(|value| value.write(out));
-    });
+    put_compound(
+        out,
+        0xd1,
+        2 * (broker_annotations.len() + publisher_entries.len()),
+        |out| {
+            publisher_entries
+                .iter()
+                .for_each(|entry| out.extend_from_slice(entry));
+            broker_annotations
+                .into_iter()
+                .flat_map(|(name, value)| [Value::Symbol(name), value])
+                .for_each(|value| value.write(out));
+        },
+    );
     rest
 }
 
@@ -509,22 +573,32 @@ fn put_derived_sections(properties: &Properties<'_>, out: &mut Vec<u8>) {
     );
     let reply_to = reply_address(properties);
 
-    Value::composite(PROPERTIES_SECTION, property_fields(properties, reply_to.as_deref()))
-        .write(out);
+    Value::composite(
+        PROPERTIES_SECTION,
+        property_fields(properties, reply_to.as_deref()),
+    )
+    .write(out);
     if !application.is_empty() {
-        Value::Described(APPLICATION_PROPERTIES_SECTION, Box::new(Value::Map(application)))
-            .write(out);
+        Value::Described(
+            APPLICATION_PROPERTIES_SECTION,
+            Box::new(Value::Map(application)),
+        )
+        .write(out);
     }
 }
 
 fn reply_address(properties: &Properties<'_>) -> Option<String> {
-    str::from_utf8(properties.reply_to?).ok().map(address::from_queue_name)
+    str::from_utf8(properties.reply_to?)
+        .ok()
+        .map(address::from_queue_name)
 }
 
 /// Builds the first fields of AMQP 1.0's properties section from AMQP 0-9-1 properties: message id, user id, `to`, subject, reply-to, correlation id, content type, content encoding, expiry time and creation time.
 fn property_fields<'a>(properties: &Properties<'a>, reply_to: Option<&'a str>) -> [Value<'a>; 10] {
     fn text<'a>(bytes: Option<&'a [u8]>, kind: fn(&'a str) -> Value<'a>) -> Value<'a> {
-        bytes.and_then(|bytes| str::from_utf8(bytes).ok()).map_or(Value::Null, kind)
+        bytes
+            .and_then(|bytes| str::from_utf8(bytes).ok())
+            .map_or(Value::Null, kind)
     }
     [
         text(properties.message_id, Value::Text),
@@ -533,10 +607,20 @@ fn property_fields<'a>(properties: &Properties<'a>, reply_to: Option<&'a str>) -
         text(properties.kind, Value::Text),
         reply_to.map_or(Value::Null, Value::Text),
         text(properties.correlation_id, Value::Text),
-        text(properties.content_type.filter(|text| text.is_ascii()), Value::Symbol),
-        text(properties.content_encoding.filter(|text| text.is_ascii()), Value::Symbol),
+        text(
+            properties.content_type.filter(|text| text.is_ascii()),
+            Value::Symbol,
+        ),
+        text(
+            properties.content_encoding.filter(|text| text.is_ascii()),
+            Value::Symbol,
+        ),
         Value::Null,
-        properties.timestamp.map(fields::Value::Time).and_then(field_to_value).unwrap_or_default(),
+        properties
+            .timestamp
+            .map(fields::Value::Time)
+            .and_then(field_to_value)
+            .unwrap_or_default(),
     ]
 }
 
@@ -579,8 +663,11 @@ fn put_edited_sections(message: &Message<'_>, stored: &[u8], out: &mut Vec<u8>) 
     let changed = changed.flat_map(|(name, value)| [Value::Text(name), value]);
     let application = Vec::from_iter(unchanged.flatten().cloned().chain(changed));
     if !application.is_empty() {
-        Value::Described(APPLICATION_PROPERTIES_SECTION, Box::new(Value::Map(application)))
-            .write(out);
+        Value::Described(
+            APPLICATION_PROPERTIES_SECTION,
+            Box::new(Value::Map(application)),
+        )
+        .write(out);
     }
 }
 
@@ -590,7 +677,11 @@ mod tests {
 
     /// The `user-id` that a consumer gets, if the checked properties name `shop`.
     fn delivered_user(sections: &[u8], body: &[u8]) -> Vec<u8> {
-        let properties = Properties { user_id: Some(b"shop"), ..Properties::default() }.encode();
+        let properties = Properties {
+            user_id: Some(b"shop"),
+            ..Properties::default()
+        }
+        .encode();
         let message = Message {
             properties: properties.into(),
             sections: Some(sections),
@@ -616,8 +707,16 @@ mod tests {
     #[test]
     fn an_edited_header_leaves_the_other_fields_as_they_were_published() {
         let application = |stage| {
-            let entries = [Value::Text("order"), Value::Uuid(9), Value::Text("stage"), stage];
-            Value::Described(APPLICATION_PROPERTIES_SECTION, Box::new(Value::Map(entries.into())))
+            let entries = [
+                Value::Text("order"),
+                Value::Uuid(9),
+                Value::Text("stage"),
+                stage,
+            ];
+            Value::Described(
+                APPLICATION_PROPERTIES_SECTION,
+                Box::new(Value::Map(entries.into())),
+            )
         };
         let payload = |stage| {
             let mut payload = Vec::new();
@@ -638,21 +737,38 @@ mod tests {
 
         let header = message.parsed_properties().headers.unwrap().get("order");
         let uuid = "urn:uuid:00000000-0000-0000-0000-000000000009";
-        assert_eq!(header, Some(fields::Value::text(uuid)), "for other protocols");
+        assert_eq!(
+            header,
+            Some(fields::Value::text(uuid)),
+            "for other protocols"
+        );
 
         let delivered = encode_delivery_prefix(&message, 0, true);
         let delivered = IncomingMessage::parse(&delivered).unwrap();
         assert_eq!(*delivered.properties.field(0), Value::Uuid(7));
         assert_eq!(delivered.properties.field(2).text(), Some("/queues/orders"));
-        assert_eq!(delivered.application_properties, application(Value::Text("checked")));
+        assert_eq!(
+            delivered.application_properties,
+            application(Value::Text("checked"))
+        );
     }
 
     #[test]
     fn stored_sections_cannot_name_another_user() {
         let in_head = |user_id| [&[BODY_IS_DATA][..], &properties_section(user_id)].concat();
-        assert_eq!(delivered_user(&in_head(Value::Null), b"x"), b"", "the sections were dropped");
-        assert_eq!(delivered_user(&in_head(Value::Binary(b"admin")), b"x"), b"shop");
-        assert_eq!(delivered_user(&in_head(Value::Text("admin")), b"x"), b"shop");
+        assert_eq!(
+            delivered_user(&in_head(Value::Null), b"x"),
+            b"",
+            "the sections were dropped"
+        );
+        assert_eq!(
+            delivered_user(&in_head(Value::Binary(b"admin")), b"x"),
+            b"shop"
+        );
+        assert_eq!(
+            delivered_user(&in_head(Value::Text("admin")), b"x"),
+            b"shop"
+        );
 
         let in_body = properties_section(Value::Binary(b"admin"));
         assert_eq!(delivered_user(&[BODY_IS_ENCODED], &in_body), b"shop");

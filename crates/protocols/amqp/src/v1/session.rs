@@ -85,7 +85,10 @@ enum LinkRole {
         partial_message: Option<Box<PartialMessage>>,
     },
     /// The client receives. A link without a subscription only ends a durable one.
-    Outgoing { subscription: Option<SubscriptionId>, is_settled: bool },
+    Outgoing {
+        subscription: Option<SubscriptionId>,
+        is_settled: bool,
+    },
     /// The client receives the responses of `/management`.
     ManagementResponses,
 }
@@ -102,7 +105,10 @@ enum FlowKind {
 /// Reads a mandatory numeric field of a frame.
 fn required_field(frame: &Value<'_>, index: usize) -> Result<u32, AmqpError> {
     frame.field(index).number().ok_or_else(|| {
-        amqp_error(INVALID_FIELD, format_args!("field {index} of a frame is missing"))
+        amqp_error(
+            INVALID_FIELD,
+            format_args!("field {index} of a frame is missing"),
+        )
     })
 }
 
@@ -165,7 +171,8 @@ impl Session {
                     for transaction in std::mem::take(&mut self.transactions).into_values() {
                         self.roll_back(transaction);
                     }
-                    self.receiver.settle(0..=u64::MAX, self.outcome_at_close(), None);
+                    self.receiver
+                        .settle(0..=u64::MAX, self.outcome_at_close(), None);
                     return Ok(code == END);
                 }
                 _ => {
@@ -206,12 +213,19 @@ impl Session {
         // Messages that wait for disk space must not keep the unsettled ones from other consumers.
         let store_result = self.flush_unless_disk_full().await;
         let settle_result = self.receiver.close().await;
-        let store_result =
-            if store_result.is_ok() { self.flush_messages().await } else { store_result };
-        for queue in
-            std::mem::take(&mut self.links).into_values().filter_map(|link| link.temporary_queue)
+        let store_result = if store_result.is_ok() {
+            self.flush_messages().await
+        } else {
+            store_result
+        };
+        for queue in std::mem::take(&mut self.links)
+            .into_values()
+            .filter_map(|link| link.temporary_queue)
         {
-            self.setup.connection.delete_subscription_queue(&queue).await?;
+            self.setup
+                .connection
+                .delete_subscription_queue(&queue)
+                .await?;
         }
 
         let client_sent_end = end?;
@@ -248,7 +262,11 @@ impl Session {
 
     /// Returns what becomes of the messages that a client has not settled when it closes in order. Qpid JMS settles all that its program has seen, so its other messages do not count as failed deliveries.
     fn outcome_at_close(&self) -> Outcome {
-        if self.setup.is_jms { Outcome::Release } else { Outcome::Requeue }
+        if self.setup.is_jms {
+            Outcome::Release
+        } else {
+            Outcome::Requeue
+        }
     }
 
     /// Returns the link with this handle. Fails if there is none.
@@ -264,8 +282,13 @@ impl Session {
     /// Sends a `flow` frame with the session's windows and, given a `handle`, the delivery count and the credit of that link.
     fn send_flow(&self, handle: Option<u32>, kind: FlowKind) {
         let mut fields = Vec::from(
-            [self.next_incoming_id, SESSION_WINDOW, self.next_outgoing_id, SESSION_WINDOW]
-                .map(Value::uint),
+            [
+                self.next_incoming_id,
+                SESSION_WINDOW,
+                self.next_outgoing_id,
+                SESSION_WINDOW,
+            ]
+            .map(Value::uint),
         );
         if let Some((handle, link)) = handle.and_then(|handle| self.links.get_key_value(&handle)) {
             fields.extend([
@@ -281,8 +304,10 @@ impl Session {
 
     /// Closes a link from the node's side, with an error. The client's `detach` then cleans up.
     fn detach_with_error(&mut self, handle: u32, error: &AmqpError) {
-        if let Some(link) =
-            self.links.get_mut(&handle).filter(|link| !matches!(link.role, LinkRole::Detached))
+        if let Some(link) = self
+            .links
+            .get_mut(&handle)
+            .filter(|link| !matches!(link.role, LinkRole::Detached))
         {
             link.role = LinkRole::Detached;
             // The queue of a durable subscription must survive that `detach`.

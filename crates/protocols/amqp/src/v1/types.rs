@@ -78,9 +78,13 @@ pub(super) fn read_descriptor(reader: &mut Reader<'_>) -> Result<u64, Malformed>
         Value::Symbol("apache.org:selector-filter:string") => SELECTOR,
         Value::Symbol(name) => {
             let hex_code = DESCRIPTORS.split_whitespace().find_map(|entry| {
-                entry.strip_prefix(name.strip_prefix("amqp:")?)?.strip_prefix('=')
+                entry
+                    .strip_prefix(name.strip_prefix("amqp:")?)?
+                    .strip_prefix('=')
             });
-            hex_code.and_then(|hex| u64::from_str_radix(hex, 16).ok()).unwrap_or(u64::MAX)
+            hex_code
+                .and_then(|hex| u64::from_str_radix(hex, 16).ok())
+                .unwrap_or(u64::MAX)
         }
         number => number.number().unwrap_or(u64::MAX),
     })
@@ -94,7 +98,10 @@ pub(super) fn skip_value<'a>(reader: &mut Reader<'a>) -> Result<(u8, &'a [u8]), 
         is_described = true;
     }
     let code = reader.u8()?;
-    Ok((if is_described { 0 } else { code }, read_content(reader, code)?))
+    Ok((
+        if is_described { 0 } else { code },
+        read_content(reader, code)?,
+    ))
 }
 
 impl<'a> Value<'a> {
@@ -105,13 +112,17 @@ impl<'a> Value<'a> {
 
     /// Reads one value, with its descriptor if it begins with a zero byte. `depth` is the nesting that is still allowed.
     fn read_nested(reader: &mut Reader<'a>, depth: usize) -> Result<Value<'a>, Malformed> {
-        let depth = depth.checked_sub(1).ok_or(Malformed("a value is nested too deeply"))?;
+        let depth = depth
+            .checked_sub(1)
+            .ok_or(Malformed("a value is nested too deeply"))?;
         match reader.0.first() {
             Some(0) => Ok(Value::Described(
                 read_descriptor(reader)?,
                 Box::new(Value::read_nested(reader, depth)?),
             )),
-            _ => reader.u8().and_then(|code| Value::read_with_code(reader, code, depth)),
+            _ => reader
+                .u8()
+                .and_then(|code| Value::read_with_code(reader, code, depth)),
         }
     }
 
@@ -122,7 +133,11 @@ impl<'a> Value<'a> {
         depth: usize,
     ) -> Result<Value<'a>, Malformed> {
         let bytes = read_content(reader, code)?;
-        let unsigned = || bytes.iter().fold(0_u64, |number, byte| (number << 8) | u64::from(*byte));
+        let unsigned = || {
+            bytes
+                .iter()
+                .fold(0_u64, |number, byte| (number << 8) | u64::from(*byte))
+        };
         // The two shifts extend the sign.
         let signed =
             || (unsigned() << (64 - 8 * bytes.len())).cast_signed() >> (64 - 8 * bytes.len());
@@ -155,15 +170,25 @@ impl<'a> Value<'a> {
     /// Reads the items of an AMQP 1.0 list, map or array from its content. `code` is its type code: bit 0x10 means a count of four bytes, and codes from 0xe0 on are arrays.
     fn read_items(bytes: &'a [u8], code: u8, depth: usize) -> Result<Vec<Value<'a>>, Malformed> {
         let reader = &mut Reader(bytes);
-        let depth = depth.checked_sub(1).ok_or(Malformed("a value is nested too deeply"))?;
-        let count = if code & 0x10 == 0 { reader.u8()?.into() } else { reader.u32()? };
-        if usize::try_from(count).ok().is_none_or(|count| count > reader.0.len()) {
+        let depth = depth
+            .checked_sub(1)
+            .ok_or(Malformed("a value is nested too deeply"))?;
+        let count = if code & 0x10 == 0 {
+            reader.u8()?.into()
+        } else {
+            reader.u32()?
+        };
+        if usize::try_from(count)
+            .ok()
+            .is_none_or(|count| count > reader.0.len())
+        {
             return Err(Malformed("a list has more items than bytes"));
         }
 
         if code < 0xe0 || count == 0 {
-            let items =
-                (0..count).map(|_| Value::read_nested(reader, depth)).collect::<Result<_, _>>()?;
+            let items = (0..count)
+                .map(|_| Value::read_nested(reader, depth))
+                .collect::<Result<_, _>>()?;
             // An empty array still names a type.
             let is_fully_read = code >= 0xe0 || reader.0.is_empty();
             return is_fully_read
@@ -177,7 +202,9 @@ impl<'a> Value<'a> {
         }
 
         let code = reader.u8()?;
-        (0..count).map(|_| Value::read_with_code(reader, code, depth)).collect()
+        (0..count)
+            .map(|_| Value::read_with_code(reader, code, depth))
+            .collect()
     }
 
     /// Appends the value in the encoding of AMQP 1.0.
@@ -206,10 +233,16 @@ impl<'a> Value<'a> {
                 put(0x51 + width / 4, &integer.to_be_bytes()[7..]);
             }
             Value::Unsigned(integer, width) => {
-                put(unsigned_code(*width), &integer.to_be_bytes()[8 - usize::from(*width)..]);
+                put(
+                    unsigned_code(*width),
+                    &integer.to_be_bytes()[8 - usize::from(*width)..],
+                );
             }
             Value::Signed(integer, width) => {
-                put(unsigned_code(*width) + 1, &integer.to_be_bytes()[8 - usize::from(*width)..]);
+                put(
+                    unsigned_code(*width) + 1,
+                    &integer.to_be_bytes()[8 - usize::from(*width)..],
+                );
             }
             Value::Float(float) => put(0x72, &float.to_be_bytes()),
             Value::Double(double) => put(0x82, &double.to_be_bytes()),
@@ -230,7 +263,11 @@ impl<'a> Value<'a> {
                 });
             }
             Value::Array(items) => put_compound(out, 0xf0, items.len(), |out| {
-                out.push(if matches!(items.first(), Some(Value::Text(_))) { 0xb1 } else { 0xb3 });
+                out.push(if matches!(items.first(), Some(Value::Text(_))) {
+                    0xb1
+                } else {
+                    0xb3
+                });
                 items.iter().for_each(|item| {
                     fields::put_long_string(out, item.text().unwrap_or_default().as_bytes());
                 });
@@ -260,12 +297,20 @@ impl<'a> Value<'a> {
 
     /// The number of its descriptor.
     pub(super) fn descriptor_code(&self) -> Option<u64> {
-        if let Value::Described(code, _) = self { Some(*code) } else { None }
+        if let Value::Described(code, _) = self {
+            Some(*code)
+        } else {
+            None
+        }
     }
 
     /// The value without its descriptor.
     pub(super) fn without_descriptor(&self) -> &Value<'a> {
-        if let Value::Described(_, value) = self { value } else { self }
+        if let Value::Described(_, value) = self {
+            value
+        } else {
+            self
+        }
     }
 
     /// The field of a list at this index. It is null if the list ends earlier.
@@ -279,13 +324,19 @@ impl<'a> Value<'a> {
 
     /// The entries of a map.
     pub(super) fn entries(&self) -> impl Iterator<Item = &[Value<'a>; 2]> {
-        if let Value::Map(items) = self.without_descriptor() { items.as_chunks().0 } else { &[] }
-            .iter()
+        if let Value::Map(items) = self.without_descriptor() {
+            items.as_chunks().0
+        } else {
+            &[]
+        }
+        .iter()
     }
 
     /// The value of a key in a map.
     pub(super) fn get(&self, key: &str) -> &Value<'a> {
-        self.entries().find(|[name, _]| name.text() == Some(key)).map_or(&NULL, |[_, value]| value)
+        self.entries()
+            .find(|[name, _]| name.text() == Some(key))
+            .map_or(&NULL, |[_, value]| value)
     }
 
     /// Whether an array has a symbol. One symbol may stand for an array.
@@ -302,11 +353,19 @@ impl<'a> Value<'a> {
     }
 
     pub(super) fn text(&self) -> Option<&'a str> {
-        if let Value::Text(text) | Value::Symbol(text) = self { Some(text) } else { None }
+        if let Value::Text(text) | Value::Symbol(text) = self {
+            Some(text)
+        } else {
+            None
+        }
     }
 
     pub(super) fn binary(&self) -> Option<&'a [u8]> {
-        if let Value::Binary(bytes) = self { Some(bytes) } else { None }
+        if let Value::Binary(bytes) = self {
+            Some(bytes)
+        } else {
+            None
+        }
     }
 
     /// Returns an integer of any width, or a timestamp, if it fits in `T`.
@@ -374,7 +433,10 @@ mod tests {
         .unwrap();
         assert_eq!(
             value,
-            Value::composite(0x13, [Value::uint(0), Value::Signed(-1, 4), Value::symbols(&["a"])])
+            Value::composite(
+                0x13,
+                [Value::uint(0), Value::Signed(-1, 4), Value::symbols(&["a"])]
+            )
         );
     }
 

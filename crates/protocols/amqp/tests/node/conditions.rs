@@ -11,7 +11,11 @@ use super::*;
 async fn publish(connection: &VhostConnection, queue: &str) -> bool {
     let mut publisher = Publisher::new(connection.clone());
     let is_routed = publisher.publish_mandatory(&message(queue)).unwrap();
-    is_routed && poll_fn(|context| publisher.poll(context)).await.rejected.is_empty()
+    is_routed
+        && poll_fn(|context| publisher.poll(context))
+            .await
+            .rejected
+            .is_empty()
 }
 
 #[test]
@@ -20,7 +24,11 @@ fn a_deletion_if_empty_takes_no_confirmed_message() {
         let mut outcomes = std::collections::BTreeSet::new();
         for delay in 0..60 {
             let name = &format!("q{delay}");
-            let queue = NewQueue { name, is_durable: true, ..NewQueue::default() };
+            let queue = NewQueue {
+                name,
+                is_durable: true,
+                ..NewQueue::default()
+            };
             bench.connection.declare_queue(queue).await.unwrap();
 
             let publishing = async {
@@ -31,7 +39,11 @@ fn a_deletion_if_empty_takes_no_confirmed_message() {
             };
             let (deleted, is_confirmed) =
                 tokio::join!(bench.connection.delete_queue(name, false, true), publishing);
-            assert_ne!(deleted.is_ok(), is_confirmed, "after {delay} steps: {deleted:?}");
+            assert_ne!(
+                deleted.is_ok(),
+                is_confirmed,
+                "after {delay} steps: {deleted:?}"
+            );
             outcomes.insert(is_confirmed);
         }
         assert_eq!(outcomes.len(), 2, "the two never raced");
@@ -50,7 +62,10 @@ fn a_seal_whose_caller_has_left_ends_with_its_leader_epoch() {
         }
 
         assert!(publish(&bench.connection, "orders").await);
-        assert!(partition.leader_epoch() > epoch, "the deletion could still arrive");
+        assert!(
+            partition.leader_epoch() > epoch,
+            "the deletion could still arrive"
+        );
     });
 }
 
@@ -72,12 +87,17 @@ fn concurrent_publishers_fill_a_queue_exactly_to_its_limit() {
         let publishing = join_all((0..12).map(|_| publish(&connection, "limited")));
         let messages = [message("limited"), message("orders")];
         let (confirmed, committed) = tokio::join!(publishing, bench.commit(&messages, &[]));
-        let stored =
-            confirmed.into_iter().chain([committed.is_ok()]).filter(|is_stored| *is_stored);
+        let stored = confirmed
+            .into_iter()
+            .chain([committed.is_ok()])
+            .filter(|is_stored| *is_stored);
         assert_eq!(stored.count(), 3);
 
         bench.receiver.get("limited", true).await.unwrap().unwrap();
-        assert!(publish(&connection, "limited").await, "a reservation has stayed");
+        assert!(
+            publish(&connection, "limited").await,
+            "a reservation has stayed"
+        );
     });
 }
 
@@ -93,10 +113,16 @@ fn a_commit_fails_if_the_queue_of_a_mandatory_message_is_deleted() {
         );
         let mut commit = TransactionCommit::new(&Publisher::new(bench.connection.clone()), memory);
         assert!(commit.add_mandatory(&message("orders")).await.unwrap());
-        bench.connection.delete_queue("orders", false, true).await.unwrap();
+        bench
+            .connection
+            .delete_queue("orders", false, true)
+            .await
+            .unwrap();
 
-        let refusal =
-            Box::pin(commit.finish(&mut bench.receiver, &[])).await.map(drop).unwrap_err();
+        let refusal = Box::pin(commit.finish(&mut bench.receiver, &[]))
+            .await
+            .map(drop)
+            .unwrap_err();
         assert!(refusal.message.contains("rolled back"), "{refusal:?}");
     });
 }

@@ -32,16 +32,29 @@ fn a_queue_stays_for_the_dead_letters_of_a_policy_that_was_deleted() {
         let connection = bench.connection.clone();
         let queue = declare_jobs(&connection, Some(1)).await;
         append(&connection, &queue, 1, "dead").await;
-        connection.agent().delete_policy("/", "letters").await.unwrap();
+        connection
+            .agent()
+            .delete_policy("/", "letters")
+            .await
+            .unwrap();
 
         sim.clock.advance(Duration::from_millis(100));
-        while connection.count_messages(&queue).await.unwrap().unacknowledged == 0 {
+        while connection
+            .count_messages(&queue)
+            .await
+            .unwrap()
+            .unacknowledged
+            == 0
+        {
             sleep(PAUSE).await;
         }
 
         sim.clock.advance(Duration::from_millis(300));
         sleep(200 * PAUSE).await;
-        assert!(connection.has_queue("jobs"), "the queue has expired with its dead letter");
+        assert!(
+            connection.has_queue("jobs"),
+            "the queue has expired with its dead letter"
+        );
 
         dead_letter_jobs(&connection).await;
         sim.clock.advance(Duration::from_secs(6));
@@ -53,14 +66,24 @@ fn a_queue_stays_for_the_dead_letters_of_a_policy_that_was_deleted() {
 fn a_queue_keeps_a_message_that_was_rejected_before_its_policy_was_deleted() {
     keep_rejected_message(async |bench, tag| {
         reject(bench, tag).await;
-        bench.connection.agent().delete_policy("/", "letters").await.unwrap();
+        bench
+            .connection
+            .agent()
+            .delete_policy("/", "letters")
+            .await
+            .unwrap();
     });
 }
 
 #[test]
 fn a_queue_keeps_a_message_that_is_rejected_after_its_policy_was_deleted() {
     keep_rejected_message(async |bench, tag| {
-        bench.connection.agent().delete_policy("/", "letters").await.unwrap();
+        bench
+            .connection
+            .agent()
+            .delete_policy("/", "letters")
+            .await
+            .unwrap();
         reject(bench, tag).await;
     });
 }
@@ -70,7 +93,12 @@ fn a_queue_keeps_a_rejected_message_if_its_policy_ends_in_two_steps() {
     keep_rejected_message(async |bench, tag| {
         reject(bench, tag).await;
         end_guarantee(bench).await;
-        bench.connection.agent().delete_policy("/", "letters").await.unwrap();
+        bench
+            .connection
+            .agent()
+            .delete_policy("/", "letters")
+            .await
+            .unwrap();
     });
 }
 
@@ -85,7 +113,11 @@ fn a_dead_letter_without_a_guarantee_returns_to_a_queue_that_keeps_others() {
         end_guarantee(&bench).await;
         append_and_reject(&mut bench, &queue, "full").await;
 
-        connection.agent().delete_policy("/", "letters").await.unwrap();
+        connection
+            .agent()
+            .delete_policy("/", "letters")
+            .await
+            .unwrap();
         sleep(Duration::from_secs(1)).await;
         let depth = connection.count_messages(&queue).await.unwrap();
         assert_eq!((depth.ready, depth.unacknowledged), (1, 1));
@@ -99,12 +131,30 @@ fn a_purge_drops_the_dead_letters_of_a_strategy_without_an_exchange() {
         let connection = bench.connection.clone();
         let queue = declare_jobs(&connection, None).await;
         append_and_reject(&mut bench, &queue, "dead").await;
-        set_policy(&connection, json!({ "dead-letter-strategy": "at-least-once" })).await;
+        set_policy(
+            &connection,
+            json!({ "dead-letter-strategy": "at-least-once" }),
+        )
+        .await;
         sleep(Duration::from_secs(1)).await;
-        assert_eq!(connection.count_messages(&queue).await.unwrap().unacknowledged, 1);
+        assert_eq!(
+            connection
+                .count_messages(&queue)
+                .await
+                .unwrap()
+                .unacknowledged,
+            1
+        );
 
         connection.purge_queue("jobs").await.unwrap();
-        assert_eq!(connection.count_messages(&queue).await.unwrap().unacknowledged, 0);
+        assert_eq!(
+            connection
+                .count_messages(&queue)
+                .await
+                .unwrap()
+                .unacknowledged,
+            0
+        );
     });
 }
 
@@ -113,7 +163,13 @@ async fn end_guarantee(bench: &Bench) {
     set_policy(&bench.connection, json!({ "dead-letter-exchange": "" })).await;
 
     let topic = bench.partition("jobs").id().topic_id;
-    while bench.broker.image().topology().provisional_dead_letters_end(topic, 0).is_some() {
+    while bench
+        .broker
+        .image()
+        .topology()
+        .provisional_dead_letters_end(topic, 0)
+        .is_some()
+    {
         sleep(PAUSE).await;
     }
 }
@@ -154,7 +210,10 @@ fn keep_rejected_message(events: impl AsyncFnOnce(&mut Bench, u64)) {
 
         sim.clock.advance(Duration::from_millis(300));
         sleep(200 * PAUSE).await;
-        assert!(connection.has_queue("jobs"), "the queue has expired with its dead letter");
+        assert!(
+            connection.has_queue("jobs"),
+            "the queue has expired with its dead letter"
+        );
 
         dead_letter_jobs(&connection).await;
         sim.clock.advance(Duration::from_secs(6));
@@ -186,7 +245,10 @@ fn a_queue_expires_only_after_a_new_leader_has_found_its_dead_letters() {
 
         sim.clock.advance(Duration::from_millis(300));
         sleep(200 * PAUSE).await;
-        assert!(connection.has_queue("jobs"), "the queue has expired with its dead letter");
+        assert!(
+            connection.has_queue("jobs"),
+            "the queue has expired with its dead letter"
+        );
 
         sim.clock.advance(Duration::from_secs(1));
         assert_dead_letter_arrives(&mut bench).await;
@@ -202,7 +264,9 @@ fn a_rejected_message_that_a_restart_has_made_ready_keeps_its_queue() {
     });
 
     sim.disk.crash(CrashLoss::Everything);
-    live(&sim, async |bench| assert_stays_until_purged(&sim, &bench).await);
+    live(&sim, async |bench| {
+        assert_stays_until_purged(&sim, &bench).await
+    });
 }
 
 #[test]
@@ -211,11 +275,18 @@ fn a_message_of_a_deleted_policy_keeps_its_queue_after_a_restart() {
     live(&sim, async |bench| {
         let queue = declare_jobs(&bench.connection, None).await;
         append(&bench.connection, &queue, 1, "dead").await;
-        bench.connection.agent().delete_policy("/", "letters").await.unwrap();
+        bench
+            .connection
+            .agent()
+            .delete_policy("/", "letters")
+            .await
+            .unwrap();
     });
 
     sim.disk.crash(CrashLoss::Everything);
-    live(&sim, async |bench| assert_stays_until_purged(&sim, &bench).await);
+    live(&sim, async |bench| {
+        assert_stays_until_purged(&sim, &bench).await
+    });
 }
 
 #[test]
@@ -228,7 +299,11 @@ fn a_dead_letter_that_has_returned_keeps_its_queue_once_the_policy_is_back() {
         let queue = declare_quorum_queue(&connection, fields::TableBuilder::default()).await;
         append_and_reject(&mut bench, &queue, "dead").await;
 
-        connection.agent().delete_policy("/", "letters").await.unwrap();
+        connection
+            .agent()
+            .delete_policy("/", "letters")
+            .await
+            .unwrap();
         while connection.count_messages(&queue).await.unwrap().ready == 0 {
             sleep(PAUSE).await;
         }
@@ -278,7 +353,10 @@ fn a_dead_letter_that_arises_during_the_last_attempt_keeps_its_queue() {
         // On a busy machine, the last attempt can begin so late that it stores the second dead letter too.
         let is_kept = connection.has_queue("jobs");
         let is_stored = connection.count_messages(&full).await.unwrap().ready == 2;
-        assert!(is_kept || is_stored, "the queue has expired with its dead letter");
+        assert!(
+            is_kept || is_stored,
+            "the queue has expired with its dead letter"
+        );
 
         for _ in 0..2 {
             while bench.receiver.get("full", false).await.unwrap().is_none() {
@@ -295,26 +373,47 @@ fn a_policy_that_returns_during_the_deletion_protects_all_partitions() {
     live(&sim, async |mut bench| {
         let connection = bench.connection.clone();
         let jobs = declare_jobs(&connection, Some(1)).await;
-        let topic = connection.agent().gateway().topic_by_id(jobs.topic).unwrap();
+        let topic = connection
+            .agent()
+            .gateway()
+            .topic_by_id(jobs.topic)
+            .unwrap();
         connection.agent().add_partitions(&topic, 3).await.unwrap();
 
         // The deletion begins without a policy, and waits only for partition 1.
         append(&connection, &jobs, 1, "orders-later").await;
-        connection.agent().delete_policy("/", "letters").await.unwrap();
+        connection
+            .agent()
+            .delete_policy("/", "letters")
+            .await
+            .unwrap();
         sim.clock.advance(Duration::from_millis(400));
         sleep(200 * PAUSE).await;
 
         dead_letter_jobs(&connection).await;
         append(&connection, &jobs, 2, "dead").await;
-        let later = NewQueue { name: "orders-later", is_durable: true, ..NewQueue::default() };
+        let later = NewQueue {
+            name: "orders-later",
+            is_durable: true,
+            ..NewQueue::default()
+        };
         connection.declare_queue(later).await.unwrap();
         sim.clock.advance(Duration::from_secs(6));
-        while bench.receiver.get("orders-later", false).await.unwrap().is_none() {
+        while bench
+            .receiver
+            .get("orders-later", false)
+            .await
+            .unwrap()
+            .is_none()
+        {
             sleep(PAUSE).await;
         }
 
         sleep(Duration::from_secs(11)).await;
-        assert!(connection.has_queue("jobs"), "partition 2 has lost its dead letter");
+        assert!(
+            connection.has_queue("jobs"),
+            "partition 2 has lost its dead letter"
+        );
         assert_dead_letter_arrives(&mut bench).await;
     });
 }
@@ -325,7 +424,10 @@ async fn assert_stays_until_purged(sim: &Sim, bench: &Bench) {
         sim.clock.advance(Duration::from_millis(300));
         sleep(40 * PAUSE).await;
     }
-    assert!(bench.connection.has_queue("jobs"), "the queue has expired with its dead letter");
+    assert!(
+        bench.connection.has_queue("jobs"),
+        "the queue has expired with its dead letter"
+    );
 
     assert_eq!(bench.connection.purge_queue("jobs").await.unwrap(), 1);
     until_expired(sim, bench).await;
@@ -349,7 +451,11 @@ async fn declare_jobs(connection: &VhostConnection, ttl_ms: Option<i64>) -> Arc<
     }
     let queue = declare_quorum_queue(connection, arguments).await;
 
-    let topic = connection.agent().gateway().topic_by_id(queue.topic).unwrap();
+    let topic = connection
+        .agent()
+        .gateway()
+        .topic_by_id(queue.topic)
+        .unwrap();
     connection.agent().add_partitions(&topic, 2).await.unwrap();
     queue
 }
@@ -378,7 +484,11 @@ async fn dead_letter_jobs(connection: &VhostConnection) {
 /// Sets the policy `letters` for `jobs`.
 async fn set_policy(connection: &VhostConnection, definition: serde_json::Value) {
     let policy = json!({ "name": "letters", "pattern": "^jobs$", "definition": definition });
-    connection.agent().set_policy(&serde_json::from_value(policy).unwrap()).await.unwrap();
+    connection
+        .agent()
+        .set_policy(&serde_json::from_value(policy).unwrap())
+        .await
+        .unwrap();
 }
 
 /// Declares the queue `full`, and gives it the one message that it has room for.
@@ -404,7 +514,11 @@ async fn declare_full(connection: &VhostConnection) -> Arc<Queue> {
 
 /// Declares the queue `dead`, waits until `jobs` has expired, and takes its dead letter.
 async fn assert_dead_letter_arrives(bench: &mut Bench) {
-    let dead = NewQueue { name: "dead", is_durable: true, ..NewQueue::default() };
+    let dead = NewQueue {
+        name: "dead",
+        is_durable: true,
+        ..NewQueue::default()
+    };
     bench.connection.declare_queue(dead).await.unwrap();
     while bench.connection.has_queue("jobs") {
         sleep(PAUSE).await;
@@ -431,12 +545,17 @@ async fn append_with_age(
     let flow = agent.new_write_flow();
     let transactor = Transactor::new(gateway.internal_client().router.clone());
     let places = vec![(topic.name.clone(), partition)];
-    let open = transactor.begin(&flow, places, Duration::from_secs(50)).await.unwrap();
+    let open = transactor
+        .begin(&flow, places, Duration::from_secs(50))
+        .await
+        .unwrap();
 
     let mut batch = BatchBuilder::new(Codec::None);
     let timestamp = Timestamp(gateway.env().clock.wall_ms() - age_ms);
     batch.push(timestamp, Some(key.as_bytes()), Some(b"job"), &[]);
-    open.append((&topic, partition), (batch.build().unwrap(), false), 0).await.unwrap();
+    open.append((&topic, partition), (batch.build().unwrap(), false), 0)
+        .await
+        .unwrap();
     open.commit().await.unwrap();
     open.close().await;
 }
@@ -450,13 +569,22 @@ fn expire_with_letter_in(partition: i32) {
         append(&connection, &queue, partition, "dead").await;
 
         sim.clock.advance(Duration::from_millis(100));
-        while connection.count_messages(&queue).await.unwrap().unacknowledged == 0 {
+        while connection
+            .count_messages(&queue)
+            .await
+            .unwrap()
+            .unacknowledged
+            == 0
+        {
             sleep(PAUSE).await;
         }
 
         sim.clock.advance(Duration::from_millis(300));
         sleep(200 * PAUSE).await;
-        assert!(connection.has_queue("jobs"), "partition {partition} has lost its dead letter");
+        assert!(
+            connection.has_queue("jobs"),
+            "partition {partition} has lost its dead letter"
+        );
 
         assert_dead_letter_arrives(&mut bench).await;
     });
@@ -472,7 +600,13 @@ fn an_expired_queue_that_stays_respects_the_limit_of_its_dead_letter_queue() {
         append(&connection, &jobs, 1, "dead").await;
         append(&connection, &jobs, 1, "full").await;
         sim.clock.advance(Duration::from_millis(100));
-        while connection.count_messages(&jobs).await.unwrap().unacknowledged < 2 {
+        while connection
+            .count_messages(&jobs)
+            .await
+            .unwrap()
+            .unacknowledged
+            < 2
+        {
             sleep(PAUSE).await;
         }
 
@@ -517,7 +651,14 @@ fn a_partition_that_keeps_the_queue_lets_no_other_exceed_the_limit_of_a_dead_let
         append_with_age(&connection, &jobs, 0, "full", TTL_MS).await;
         sleep(Duration::from_secs(7)).await;
         assert_eq!(connection.count_messages(&full).await.unwrap().ready, 1);
-        assert_eq!(connection.count_messages(&jobs).await.unwrap().unacknowledged, 1);
+        assert_eq!(
+            connection
+                .count_messages(&jobs)
+                .await
+                .unwrap()
+                .unacknowledged,
+            1
+        );
     });
 }
 
@@ -529,7 +670,10 @@ fn a_declaration_revives_an_auto_delete_queue_that_a_dead_letter_has_kept() {
         let mut arguments = fields::TableBuilder::default();
         arguments
             .put("x-dead-letter-exchange", fields::Value::text(""))
-            .put("x-dead-letter-strategy", fields::Value::text("at-least-once"));
+            .put(
+                "x-dead-letter-strategy",
+                fields::Value::text("at-least-once"),
+            );
         let jobs = || NewQueue {
             name: "jobs",
             is_durable: true,
@@ -547,14 +691,21 @@ fn a_declaration_revives_an_auto_delete_queue_that_a_dead_letter_has_kept() {
         assert!(!is_new, "the dead letter keeps the queue");
         append(&connection, &queue, 0, "new").await;
 
-        let dead = NewQueue { name: "dead", is_durable: true, ..NewQueue::default() };
+        let dead = NewQueue {
+            name: "dead",
+            is_durable: true,
+            ..NewQueue::default()
+        };
         connection.declare_queue(dead).await.unwrap();
         sim.clock.advance(Duration::from_secs(6));
         while bench.receiver.get("dead", false).await.unwrap().is_none() {
             sleep(PAUSE).await;
         }
         sleep(Duration::from_secs(1)).await;
-        assert!(connection.has_queue("jobs"), "the queue has gone with a confirmed message");
+        assert!(
+            connection.has_queue("jobs"),
+            "the queue has gone with a confirmed message"
+        );
 
         // The next leader reads this from the metadata.
         let image = bench.broker.image();
@@ -568,19 +719,38 @@ fn a_declaration_revives_an_auto_delete_queue_that_a_dead_letter_has_kept() {
 #[test]
 fn only_the_current_leader_deletes_an_unused_queue() {
     live(&Sim::new(1), async |bench| {
-        let queue = bench.connection.authorized_queue("orders", Action::Describe).unwrap();
-        let epoch =
-            || bench.broker.image().topic("orders").unwrap().partition(0).unwrap().leader_epoch.0;
+        let queue = bench
+            .connection
+            .authorized_queue("orders", Action::Describe)
+            .unwrap();
+        let epoch = || {
+            bench
+                .broker
+                .image()
+                .topic("orders")
+                .unwrap()
+                .partition(0)
+                .unwrap()
+                .leader_epoch
+                .0
+        };
         let delete = async |epoch| {
             let request = TopologyRequest::DeleteUnusedQueue(queue.topic, queue.id, vec![epoch]);
-            let operation = Operation::ChangeTopology { request, directories: None, author: None };
+            let operation = Operation::ChangeTopology {
+                request,
+                directories: None,
+                author: None,
+            };
             bench.broker.local_node().submit(operation).await.unwrap();
         };
 
         let earlier = epoch();
         recover(&bench.broker, "orders", 0).await;
         delete(earlier).await;
-        assert!(bench.connection.has_queue("orders"), "an earlier leader has deleted the queue");
+        assert!(
+            bench.connection.has_queue("orders"),
+            "an earlier leader has deleted the queue"
+        );
 
         delete(epoch()).await;
         assert!(!bench.connection.has_queue("orders"));
@@ -591,7 +761,9 @@ fn only_the_current_leader_deletes_an_unused_queue() {
 fn a_purge_for_which_no_client_waits_drops_nothing() {
     live(&Sim::new(1), async |bench| {
         let connection = &bench.connection;
-        let queue = connection.authorized_queue("orders", Action::Describe).unwrap();
+        let queue = connection
+            .authorized_queue("orders", Action::Describe)
+            .unwrap();
         append(connection, &queue, 0, "kept").await;
         while connection.count_messages(&queue).await.unwrap().ready == 0 {
             sleep(PAUSE).await;
@@ -607,6 +779,10 @@ fn a_purge_for_which_no_client_waits_drops_nothing() {
 /// Gives `jobs` a consumer that takes nothing, and cancels it.
 async fn consume_and_leave(bench: &mut Bench) {
     let options = SubscriptionOptions::default();
-    let id = bench.receiver.subscribe("jobs", options, FlowControl::Credit(0)).await.unwrap();
+    let id = bench
+        .receiver
+        .subscribe("jobs", options, FlowControl::Credit(0))
+        .await
+        .unwrap();
     bench.receiver.cancel(id).await.unwrap();
 }

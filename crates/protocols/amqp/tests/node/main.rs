@@ -44,13 +44,25 @@ struct Bench {
 
 /// Runs one process of a machine. Its tasks end with it.
 fn live<T>(sim: &Sim, life: impl AsyncFnOnce(Bench) -> T) -> T {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
     let living = async { life(Bench::start(sim).await).await };
-    runtime.block_on(async { timeout(Duration::from_secs(60), Box::pin(living)).await.unwrap() })
+    runtime.block_on(async {
+        timeout(Duration::from_secs(60), Box::pin(living))
+            .await
+            .unwrap()
+    })
 }
 
 fn message(queue: &str) -> Message<'_> {
-    Message { key: queue, properties: vec![0, 0].into(), body: b"100", ..Message::default() }
+    Message {
+        key: queue,
+        properties: vec![0, 0].into(),
+        body: b"100",
+        ..Message::default()
+    }
 }
 
 impl Bench {
@@ -67,19 +79,33 @@ impl Bench {
         let config = BrokerConfig::from_settings(settings).unwrap();
         let name = "PLAINTEXT".to_owned();
         let host = "127.0.0.1".to_owned();
-        let endpoint = Endpoint { name, host, port: 1, security: SecurityProtocol::Plaintext };
-        let starting = Broker::prepare_start(sim.env(), config, vec![endpoint]).await.unwrap();
+        let endpoint = Endpoint {
+            name,
+            host,
+            port: 1,
+            security: SecurityProtocol::Plaintext,
+        };
+        let starting = Broker::prepare_start(sim.env(), config, vec![endpoint])
+            .await
+            .unwrap();
         let broker = starting.finish().await.unwrap();
 
         // A commit asks no Kafka front end.
-        let pipes = client::Pipes(Arc::new(|| env::net::Stream::Simulated(tokio::io::duplex(1).0)));
+        let pipes = client::Pipes(Arc::new(|| {
+            env::net::Stream::Simulated(tokio::io::duplex(1).0)
+        }));
         let gateway = Gateway::start(broker.clone(), pipes);
         walser_amqp::attach(&gateway);
         let caller = gateway.guard().anonymous(Ipv4Addr::LOCALHOST.into());
-        let connection =
-            AmqpAgent::new(Agent::new(gateway, caller, "test".into())).connect("/").unwrap();
+        let connection = AmqpAgent::new(Agent::new(gateway, caller, "test".into()))
+            .connect("/")
+            .unwrap();
         for name in QUEUES {
-            let queue = NewQueue { name, is_durable: true, ..NewQueue::default() };
+            let queue = NewQueue {
+                name,
+                is_durable: true,
+                ..NewQueue::default()
+            };
             connection.declare_queue(queue).await.unwrap();
         }
         Bench {
@@ -113,7 +139,11 @@ impl Bench {
     }
 
     fn partition(&self, queue: &str) -> Arc<Partition> {
-        self.broker.topic(TopicRef::Name(queue)).unwrap().leader_partition(0).unwrap()
+        self.broker
+            .topic(TopicRef::Name(queue))
+            .unwrap()
+            .leader_partition(0)
+            .unwrap()
     }
 
     /// Takes the messages of each queue, once no transaction is open there, and counts them.
@@ -140,7 +170,14 @@ fn a_power_cut_at_any_step_leaves_a_commit_whole_or_absent() {
         let sim = Sim::new(step);
         let is_answered = live(&sim, async |mut bench| {
             bench.commit(&QUEUES.map(message), &[]).await.unwrap();
-            let order = bench.receiver.get("orders", false).await.unwrap().unwrap().0.tag;
+            let order = bench
+                .receiver
+                .get("orders", false)
+                .await
+                .unwrap()
+                .unwrap()
+                .0
+                .tag;
             sim.disk.stop_at(step);
             let transfer = TRANSFER.map(message);
             let acks = [order];
@@ -159,7 +196,10 @@ fn a_power_cut_at_any_step_leaves_a_commit_whole_or_absent() {
         sim.disk.crash(CrashLoss::Everything);
         sim.clock.advance(Duration::from_secs(5));
         let counts = live(&sim, async |mut bench| bench.counts().await);
-        assert!(!is_answered || counts == [2, 2, 0], "step {step}: {counts:?}");
+        assert!(
+            !is_answered || counts == [2, 2, 0],
+            "step {step}: {counts:?}"
+        );
 
         seen.push(counts);
         if is_last {
@@ -183,11 +223,26 @@ async fn recover_after(broker: &Broker, name: &str, index: i32, outage: impl Fut
     let node = broker.node_id();
     let broker_epoch = broker.image().broker(node).unwrap().epoch;
     let topic = broker.image().topic(name).unwrap().id;
-    let partition = || broker.image().topic(name).unwrap().partition(index).unwrap().clone();
-    let led =
-        || PartitionAtEpoch { topic, partition: index, leader_epoch: partition().leader_epoch.0 };
+    let partition = || {
+        broker
+            .image()
+            .topic(name)
+            .unwrap()
+            .partition(index)
+            .unwrap()
+            .clone()
+    };
+    let led = || PartitionAtEpoch {
+        topic,
+        partition: index,
+        leader_epoch: partition().leader_epoch.0,
+    };
 
-    let dispute = Operation::DeposeLeaders { node, broker_epoch, partitions: vec![led()] };
+    let dispute = Operation::DeposeLeaders {
+        node,
+        broker_epoch,
+        partitions: vec![led()],
+    };
     broker.local_node().submit(dispute).await.unwrap();
     outage.await;
 
@@ -198,9 +253,16 @@ async fn recover_after(broker: &Broker, name: &str, index: i32, outage: impl Fut
         log_end: 0,
         contains_log_of: None,
     };
-    broker.local_node().submit(Operation::ForceLeaders(vec![choice])).await.unwrap();
+    broker
+        .local_node()
+        .submit(Operation::ForceLeaders(vec![choice]))
+        .await
+        .unwrap();
 
-    assert!(partition().election_state.unclean_epoch().0 > 0, "the election was not unclean");
+    assert!(
+        partition().election_state.unclean_epoch().0 > 0,
+        "the election was not unclean"
+    );
 }
 
 #[test]
@@ -231,7 +293,10 @@ fn a_message_that_a_recovery_overtakes_is_not_confirmed() {
         }
         let mut storing = pin!(std::future::poll_fn(|context| publisher.poll(context)));
         for _ in 0..2 {
-            assert!((&mut storing).now_or_never().is_none(), "the round has ended too early");
+            assert!(
+                (&mut storing).now_or_never().is_none(),
+                "the round has ended too early"
+            );
             while bench.partition("debits").high_watermark().0 == 0 {
                 sleep(PAUSE).await;
             }
@@ -252,7 +317,10 @@ fn overtake_commit(recovered: &str) {
         // The commit stands still from its marker on, as it does while a marker waits for a leader.
         let mut committing = Box::pin(bench.commit(&transfer, &[]));
         while debits.last_stable_offset().0 < 2 {
-            assert!((&mut committing).now_or_never().is_none(), "the commit has ended too early");
+            assert!(
+                (&mut committing).now_or_never().is_none(),
+                "the commit has ended too early"
+            );
             tokio::task::yield_now().await;
         }
         recover(&broker, recovered, 0).await;
@@ -261,7 +329,10 @@ fn overtake_commit(recovered: &str) {
         // The coordinator itself notices its recovery if it has not answered yet.
         let has_cause = error.message.contains("recovery") || error.message.contains("fenced");
         assert!(error.is(Kind::TimedOut) && has_cause, "{error:?}");
-        bench.commit(&transfer, &[]).await.expect("an earlier recovery does not count");
+        bench
+            .commit(&transfer, &[])
+            .await
+            .expect("an earlier recovery does not count");
     });
 }
 
@@ -271,10 +342,17 @@ fn a_refusal_of_a_leader_aborts_what_the_others_have() {
         // A commit writes to its queues in the order of their random ids.
         let mut queues = TRANSFER;
         queues.sort_by_key(|name| {
-            bench.connection.authorized_queue(name, broker::access::Action::Describe).unwrap().id
+            bench
+                .connection
+                .authorized_queue(name, broker::access::Action::Describe)
+                .unwrap()
+                .id
         });
         let [first, second] = queues;
-        let too_late = Message { due_ms: Some(i64::MAX), ..message(second) };
+        let too_late = Message {
+            due_ms: Some(i64::MAX),
+            ..message(second)
+        };
         for _ in 0..3 {
             let refused = bench.commit(&[message(first), too_late.clone()], &[]).await;
             assert_eq!(refused.unwrap_err().kind, Kind::Invalid);
@@ -300,9 +378,17 @@ fn clients_reach_no_transactional_id_of_a_gateway() {
             unused_producer_id: None,
         };
         let transactions = bench.broker.transactions();
-        let reply = transactions.handle_client_request(TransactionRequest::Init(init)).await;
-        assert_eq!(reply, TransactionReply::Init(Err(TransactionError::InvalidRequest)));
-        let all = ListRequest { duration_ms: -1, ..ListRequest::default() };
+        let reply = transactions
+            .handle_client_request(TransactionRequest::Init(init))
+            .await;
+        assert_eq!(
+            reply,
+            TransactionReply::Init(Err(TransactionError::InvalidRequest))
+        );
+        let all = ListRequest {
+            duration_ms: -1,
+            ..ListRequest::default()
+        };
         assert_eq!(transactions.list(&all).await.unwrap().transactions, []);
     });
 }
@@ -316,20 +402,47 @@ fn a_queue_is_not_empty_while_a_message_waits_behind_an_open_transaction() {
         let transactor = Transactor::new(gateway.internal_client().router.clone());
         let topic = gateway.topic("debits").unwrap();
         let places = vec![(topic.name.clone(), 0)];
-        let open = transactor.begin(&flow, places, Duration::from_secs(100)).await.unwrap();
+        let open = transactor
+            .begin(&flow, places, Duration::from_secs(100))
+            .await
+            .unwrap();
         let mut batch = BatchBuilder::new(Codec::None);
-        batch.push(Timestamp(gateway.env().clock.wall_ms()), None, Some(b"open"), &[]);
-        open.append((&topic, 0), (batch.build().unwrap(), false), 0).await.unwrap();
+        batch.push(
+            Timestamp(gateway.env().clock.wall_ms()),
+            None,
+            Some(b"open"),
+            &[],
+        );
+        open.append((&topic, 0), (batch.build().unwrap(), false), 0)
+            .await
+            .unwrap();
         bench.commit(&[message("debits")], &[]).await.unwrap();
 
-        let refusal = bench.connection.delete_queue("debits", false, true).await.unwrap_err();
+        let refusal = bench
+            .connection
+            .delete_queue("debits", false, true)
+            .await
+            .unwrap_err();
         assert_eq!(refusal.kind, Kind::Conflict);
-        assert_eq!(bench.connection.purge_queue("debits").await.unwrap_err().kind, Kind::Conflict);
+        assert_eq!(
+            bench
+                .connection
+                .purge_queue("debits")
+                .await
+                .unwrap_err()
+                .kind,
+            Kind::Conflict
+        );
         let aborting = async {
             sleep(20 * PAUSE).await;
             open.abort().await;
         };
-        assert_eq!(tokio::join!(bench.connection.purge_queue("debits"), aborting).0.unwrap(), 1);
+        assert_eq!(
+            tokio::join!(bench.connection.purge_queue("debits"), aborting)
+                .0
+                .unwrap(),
+            1
+        );
     });
 }
 
@@ -341,6 +454,9 @@ fn a_channel_refuses_the_consumer_after_its_limit() {
         }
 
         let refusal = bench.receiver.subscribe_to_replies().unwrap_err();
-        assert!(refusal.message.contains("at most 10000 consumers"), "{refusal:?}");
+        assert!(
+            refusal.message.contains("at most 10000 consumers"),
+            "{refusal:?}"
+        );
     });
 }

@@ -39,23 +39,38 @@ impl Site {
         let config = BrokerConfig::from_settings(settings).unwrap();
         let name = "PLAINTEXT".to_owned();
         let host = "127.0.0.1".to_owned();
-        let endpoint = Endpoint { name, host, port: 1, security: SecurityProtocol::Plaintext };
-        let starting = Broker::prepare_start(sim.env(), config, vec![endpoint]).await.unwrap();
+        let endpoint = Endpoint {
+            name,
+            host,
+            port: 1,
+            security: SecurityProtocol::Plaintext,
+        };
+        let starting = Broker::prepare_start(sim.env(), config, vec![endpoint])
+            .await
+            .unwrap();
         let broker = starting.finish().await.unwrap();
 
-        let pipes = client::Pipes(Arc::new(|| env::net::Stream::Simulated(tokio::io::duplex(1).0)));
+        let pipes = client::Pipes(Arc::new(|| {
+            env::net::Stream::Simulated(tokio::io::duplex(1).0)
+        }));
         let gateway = Gateway::start(broker.clone(), pipes);
         insight::attach(&gateway);
         walser_amqp::attach(&gateway);
         let agent = |caller| AmqpAgent::new(Agent::new(gateway.clone(), caller, "test".into()));
         let user = agent(gateway.guard().anonymous(Ipv4Addr::LOCALHOST.into()));
-        Site { broker, user, operator: agent(gateway.guard().local_node_caller()) }
+        Site {
+            broker,
+            user,
+            operator: agent(gateway.guard().local_node_caller()),
+        }
     }
 
     async fn set_acls(&self, acls: impl IntoIterator<Item = Acl>) {
         let policy = self.broker.guard().policy();
         let removals = policy.acls().iter().cloned().map(PolicyChange::RemoveAcl);
-        let changes = removals.chain(acls.into_iter().map(PolicyChange::AddAcl)).collect();
+        let changes = removals
+            .chain(acls.into_iter().map(PolicyChange::AddAcl))
+            .collect();
         self.operator.change_policy(changes).await.unwrap();
     }
 
@@ -69,13 +84,17 @@ impl Site {
             kind: ResourceKind::Topic,
             name: name.to_owned(),
         };
-        permission::explain_permission(&self.operator, &query).unwrap().allowed
+        permission::explain_permission(&self.operator, &query)
+            .unwrap()
+            .allowed
     }
 
     /// Whether a principal may use a topic as Kafka, HTTP and RocketMQ do.
     fn may(&self, principal: &str, action: Action, topic: &str) -> bool {
         let who = (principal, Ipv4Addr::LOCALHOST.into());
-        self.broker.guard().permits_principal(who, action, Resource::topic(topic))
+        self.broker
+            .guard()
+            .permits_principal(who, action, Resource::topic(topic))
     }
 }
 
@@ -84,15 +103,31 @@ fn allowing(principal: &str, action: Action, name: &str) -> Acl {
 }
 
 async fn declare(connection: &VhostConnection, queue: NewQueue<'_>) -> String {
-    connection.declare_queue(queue).await.unwrap().0.declaration.name.local.to_string()
+    connection
+        .declare_queue(queue)
+        .await
+        .unwrap()
+        .0
+        .declaration
+        .name
+        .local
+        .to_string()
 }
 
 fn durable(name: &str) -> NewQueue<'_> {
-    NewQueue { name, is_durable: true, ..NewQueue::default() }
+    NewQueue {
+        name,
+        is_durable: true,
+        ..NewQueue::default()
+    }
 }
 
 fn exclusive(name: &str) -> NewQueue<'_> {
-    NewQueue { name, is_exclusive: true, ..NewQueue::default() }
+    NewQueue {
+        name,
+        is_exclusive: true,
+        ..NewQueue::default()
+    }
 }
 
 #[tokio::test]
@@ -105,11 +140,23 @@ async fn no_wildcard_lets_another_protocol_read_an_exclusive_queue() {
     for name in ["", "replies"] {
         let queue = declare(&owner, exclusive(name)).await;
         for action in [Action::Read, Action::Delete, Action::AlterConfigs] {
-            assert!(!site.may("User:eve", action, &queue), "{action:?} on {queue}");
-            assert!(!site.test("User:eve", action, &queue), "the test of {action:?} on {queue}");
+            assert!(
+                !site.may("User:eve", action, &queue),
+                "{action:?} on {queue}"
+            );
+            assert!(
+                !site.test("User:eve", action, &queue),
+                "the test of {action:?} on {queue}"
+            );
         }
-        assert!(site.may("User:eve", Action::Write, &queue), "a reply may come over Kafka");
-        assert!(site.may(ADMIN, Action::Read, &queue), "a super user may look");
+        assert!(
+            site.may("User:eve", Action::Write, &queue),
+            "a reply may come over Kafka"
+        );
+        assert!(
+            site.may(ADMIN, Action::Read, &queue),
+            "a super user may look"
+        );
         assert!(
             owner.authorized_queue(&queue, Action::Read).is_ok(),
             "its connection reads {queue}"
@@ -126,20 +173,38 @@ async fn a_queue_that_only_a_pattern_allows_gets_no_records_of_other_protocols()
     let site = Site::start(&sim).await;
     let patterns = [Action::Create, Action::Write, Action::Read]
         .map(|action| allowing(ANONYMOUS, action, "amqp:/.*"));
-    let others =
-        [allowing("User:shop", Action::All, "*"), allowing(ANONYMOUS, Action::Create, "own")];
+    let others = [
+        allowing("User:shop", Action::All, "*"),
+        allowing(ANONYMOUS, Action::Create, "own"),
+    ];
     site.set_acls(patterns.into_iter().chain(others)).await;
 
     let connection = site.user.clone().connect("/").unwrap();
     declare(&connection, durable("payments")).await;
-    assert!(!site.may("User:shop", Action::Write, "payments"), "the queue would get its records");
-    assert!(!site.may(ADMIN, Action::Write, "payments"), "a producer may be a super user");
-    assert!(!site.may("User:shop", Action::Read, "payments"), "it would take the queue's messages");
+    assert!(
+        !site.may("User:shop", Action::Write, "payments"),
+        "the queue would get its records"
+    );
+    assert!(
+        !site.may(ADMIN, Action::Write, "payments"),
+        "a producer may be a super user"
+    );
+    assert!(
+        !site.may("User:shop", Action::Read, "payments"),
+        "it would take the queue's messages"
+    );
     assert!(connection.require_publish_to_queue("payments").is_ok());
-    assert!(connection.authorized_queue("payments", Action::Read).is_ok());
+    assert!(
+        connection
+            .authorized_queue("payments", Action::Read)
+            .is_ok()
+    );
 
     declare(&connection, durable("own")).await;
-    assert!(site.may("User:shop", Action::Write, "own"), "its user may create that topic");
+    assert!(
+        site.may("User:shop", Action::Write, "own"),
+        "its user may create that topic"
+    );
 
     let sharing = AlterConfigRequest {
         resource: ConfigResource::Topic("payments".to_owned()),
@@ -151,7 +216,10 @@ async fn a_queue_that_only_a_pattern_allows_gets_no_records_of_other_protocols()
         .await
         .remove(0)
         .unwrap();
-    assert!(site.may("User:shop", Action::Write, "payments"), "an operator has shared it");
+    assert!(
+        site.may("User:shop", Action::Write, "payments"),
+        "an operator has shared it"
+    );
 }
 
 /// Up to five ACLs that overlap in many ways.
@@ -204,7 +272,10 @@ fn generated_acls(random: &dyn env::Random) -> Vec<Acl> {
 async fn the_test_of_a_permission_answers_as_the_request_does() {
     let sim = Sim::new(1);
     let site = Site::start(&sim).await;
-    let events = broker::CreateTopic { name: "events".to_owned(), ..Default::default() };
+    let events = broker::CreateTopic {
+        name: "events".to_owned(),
+        ..Default::default()
+    };
     site.operator.create_topic(events).await.unwrap();
     site.operator.add_vhost("a-b").await.unwrap();
     let mut owners = Vec::new();
@@ -213,7 +284,11 @@ async fn the_test_of_a_permission_answers_as_the_request_does() {
         for queue in [durable("jobs"), durable("events"), exclusive("mine")] {
             declare(&owner, queue).await;
         }
-        let exchange = NewExchange { name: "x", kind: "direct", ..NewExchange::default() };
+        let exchange = NewExchange {
+            name: "x",
+            kind: "direct",
+            ..NewExchange::default()
+        };
         owner.declare_exchange(exchange).await.unwrap();
         owners.push(owner);
     }
@@ -233,9 +308,13 @@ async fn the_test_of_a_permission_answers_as_the_request_does() {
 
         for (host, typed, escaped) in [("/", "", ""), ("a-b", "a-b", "a-2Db")] {
             let connection = site.user.clone().connect(host).ok();
-            for action in
-                [Action::Read, Action::Write, Action::Create, Action::Delete, Action::Describe]
-            {
+            for action in [
+                Action::Read,
+                Action::Write,
+                Action::Create,
+                Action::Delete,
+                Action::Describe,
+            ] {
                 for queue in ["jobs", "events", "mine"] {
                     let is_allowed = connection.as_ref().is_some_and(|connection| match action {
                         Action::Write => connection.require_publish_to_queue(queue).is_ok(),
@@ -258,5 +337,8 @@ async fn the_test_of_a_permission_answers_as_the_request_does() {
             }
         }
     }
-    assert!(answers.iter().all(|count| *count > 500), "the cases are one-sided: {answers:?}");
+    assert!(
+        answers.iter().all(|count| *count > 500),
+        "the cases are one-sided: {answers:?}"
+    );
 }

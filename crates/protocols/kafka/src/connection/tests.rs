@@ -53,9 +53,15 @@ impl Node {
             settings.set_flag(flag).unwrap();
         }
 
-        settings.set_flag("socket.request.max.bytes=2097152").unwrap();
+        settings
+            .set_flag("socket.request.max.bytes=2097152")
+            .unwrap();
         let config = BrokerConfig::from_settings(settings).unwrap();
-        let listener = env.net.listen(SocketAddr::from(([127, 0, 0, 1], 0))).await.unwrap();
+        let listener = env
+            .net
+            .listen(SocketAddr::from(([127, 0, 0, 1], 0)))
+            .await
+            .unwrap();
         let address = listener.local_address().unwrap();
         let endpoint = Endpoint {
             name: "PLAINTEXT".to_owned(),
@@ -65,7 +71,10 @@ impl Node {
         };
 
         let broker = Broker::start(env, config, vec![endpoint]).await.unwrap();
-        let topic = CreateTopic { name: "t".to_owned(), ..CreateTopic::default() };
+        let topic = CreateTopic {
+            name: "t".to_owned(),
+            ..CreateTopic::default()
+        };
         broker
             .replicas()
             .create_topics(vec![topic], &broker::SubmitMode::Apply)
@@ -75,7 +84,12 @@ impl Node {
             .unwrap();
         let server = Server::new(broker.clone());
         server.listen(listener);
-        Node { sim, broker, server, address }
+        Node {
+            sim,
+            broker,
+            server,
+            address,
+        }
     }
 
     async fn connect(&self) -> Stream {
@@ -85,7 +99,13 @@ impl Node {
     /// The log end of `t`.
     fn log_end(&self) -> i64 {
         let topic = self.broker.topic(TopicRef::Name("t")).unwrap();
-        topic.leader_partition(0).unwrap().log().unwrap().log_end().0
+        topic
+            .leader_partition(0)
+            .unwrap()
+            .log()
+            .unwrap()
+            .log_end()
+            .0
     }
 
     fn held(&self) -> i64 {
@@ -112,7 +132,11 @@ impl Node {
             }
             env::clock::sleep(Duration::from_millis(5)).await;
         }
-        panic!("{} connections are left, {} bytes held", self.server.connections(), self.held());
+        panic!(
+            "{} connections are left, {} bytes held",
+            self.server.connections(),
+            self.held()
+        );
     }
 }
 
@@ -146,8 +170,11 @@ fn long_poll(correlation: i32, offset: i64) -> Vec<u8> {
         partition_max_bytes: 1 << 20,
         ..FetchPartition::default()
     };
-    let topic =
-        FetchTopic { topic: Str::from("t"), partitions: vec![partition], ..FetchTopic::default() };
+    let topic = FetchTopic {
+        topic: Str::from("t"),
+        partitions: vec![partition],
+        ..FetchTopic::default()
+    };
     let body = FetchRequest {
         max_wait_ms: 60_000,
         min_bytes: 1,
@@ -171,7 +198,9 @@ async fn answered(stream: &mut Stream) -> Option<i32> {
         stream.read_exact(&mut frame).await.ok()?;
         Some(i32::from_be_bytes(frame[..4].try_into().unwrap()))
     };
-    env::clock::timeout(PATIENCE, read).await.expect("neither an answer nor an end")
+    env::clock::timeout(PATIENCE, read)
+        .await
+        .expect("neither an answer nor an end")
 }
 
 /// Checks that no response comes within a moment.
@@ -184,7 +213,10 @@ async fn expect_silence(stream: &mut Stream) {
 #[tokio::test]
 async fn a_request_that_waits_does_not_keep_its_frame_in_memory() {
     let node = Node::start().await;
-    let new = MetadataRequestTopic { name: Some(Str::from("new")), ..Default::default() };
+    let new = MetadataRequestTopic {
+        name: Some(Str::from("new")),
+        ..Default::default()
+    };
     let create = MetadataRequest {
         topics: Some(vec![new]),
         allow_auto_topic_creation: true,
@@ -240,7 +272,9 @@ async fn pipelined_produces_are_appended_and_answered_in_order() {
     let mut stream = node.connect().await;
     // More than can be parked at once.
     let count = 200;
-    let sent: Vec<u8> = (0..count).flat_map(|number| produce(number, b"v")).collect();
+    let sent: Vec<u8> = (0..count)
+        .flat_map(|number| produce(number, b"v"))
+        .collect();
     stream.write_all(&sent).await.unwrap();
     for number in 0..count {
         assert_eq!(answered(&mut stream).await, Some(number));
@@ -265,7 +299,13 @@ async fn a_parked_fetch_holds_up_what_is_behind_it_and_then_lets_it_go() {
     let node = Node::start().await;
     let mut stream = node.connect().await;
     // The later requests are in the buffer when the fetch is answered.
-    let sent = [produce(1, b"a"), long_poll(2, 1), produce(3, b"c"), metadata(4)].concat();
+    let sent = [
+        produce(1, b"a"),
+        long_poll(2, 1),
+        produce(3, b"c"),
+        metadata(4),
+    ]
+    .concat();
     stream.write_all(&sent).await.unwrap();
     assert_eq!(answered(&mut stream).await, Some(1));
 
@@ -302,7 +342,11 @@ async fn a_fetch_behind_a_produce_that_waits_comes_after_it() {
 #[tokio::test]
 async fn what_was_asked_before_nonsense_is_answered_first() {
     let node = Node::start().await;
-    for nonsense in [&(-5_i32).to_be_bytes()[..], &[0, 0, 0, 4, 0x7f, 0, 0, 0], &[0, 0, 0, 1, 9]] {
+    for nonsense in [
+        &(-5_i32).to_be_bytes()[..],
+        &[0, 0, 0, 4, 0x7f, 0, 0, 0],
+        &[0, 0, 0, 1, 9],
+    ] {
         let mut stream = node.connect().await;
         let sent = [produce(1, b"v"), produce(2, b"v"), nonsense.to_vec()].concat();
         stream.write_all(&sent).await.unwrap();
@@ -317,7 +361,10 @@ async fn what_was_asked_before_nonsense_is_answered_first() {
 async fn who_has_said_all_still_gets_the_answers() {
     let node = Node::start().await;
     let mut stream = node.connect().await;
-    stream.write_all(&[produce(1, b"v"), produce(2, b"v"), metadata(3)].concat()).await.unwrap();
+    stream
+        .write_all(&[produce(1, b"v"), produce(2, b"v"), metadata(3)].concat())
+        .await
+        .unwrap();
     stream.shutdown().await.unwrap();
     for correlation in [1, 2, 3] {
         assert_eq!(answered(&mut stream).await, Some(correlation));
@@ -382,7 +429,10 @@ async fn a_large_request_waits_for_memory_and_small_ones_do_not() {
         assert_eq!(answered(&mut small).await, Some(correlation));
     }
 
-    assert!(!write.is_finished(), "900 kB were taken in without memory for them");
+    assert!(
+        !write.is_finished(),
+        "900 kB were taken in without memory for them"
+    );
     drop(borrower);
     let mut large = write.await.unwrap();
     assert_eq!(answered(&mut large).await, Some(1));
@@ -401,13 +451,19 @@ async fn a_large_request_of_another_node_does_not_wait_for_clients() {
     replies.set_bytes(2 << 20);
 
     let request_data = vec![0xff; 900_000].into();
-    let envelope = wire::messages::envelope::EnvelopeRequest { request_data, ..Default::default() };
+    let envelope = wire::messages::envelope::EnvelopeRequest {
+        request_data,
+        ..Default::default()
+    };
     let mut peer = node.connect().await;
     let exchange = async {
         peer.write_all(&request(0, 1, &envelope)).await.unwrap();
         answered(&mut peer).await
     };
-    assert_eq!(env::clock::timeout(Duration::from_secs(20), exchange).await, Some(Some(1)));
+    assert_eq!(
+        env::clock::timeout(Duration::from_secs(20), exchange).await,
+        Some(Some(1))
+    );
 }
 
 #[tokio::test]
@@ -420,7 +476,10 @@ async fn half_a_frame_is_cut_and_a_silent_peer_is_not() {
     let mut body = node.connect().await;
     body.write_all(&produce(1, b"v")[..30]).await.unwrap();
     let mut waits = node.connect().await;
-    waits.write_all(&[long_poll(1, 0), metadata(2)[..5].to_vec()].concat()).await.unwrap();
+    waits
+        .write_all(&[long_poll(1, 0), metadata(2)[..5].to_vec()].concat())
+        .await
+        .unwrap();
     expect_silence(&mut waits).await;
     node.let_time_fly();
 
@@ -429,11 +488,21 @@ async fn half_a_frame_is_cut_and_a_silent_peer_is_not() {
     assert_eq!(answered(&mut body).await, None);
 
     let took = node.sim.clock.monotonic() - began;
-    assert!(took >= FRAME_PROGRESS_PERIOD - A_MOMENT * 4, "cut after {took:?}");
-    assert!(took <= FRAME_PROGRESS_PERIOD + FRAME_PROGRESS_PERIOD / 10, "cut after {took:?}");
+    assert!(
+        took >= FRAME_PROGRESS_PERIOD - A_MOMENT * 4,
+        "cut after {took:?}"
+    );
+    assert!(
+        took <= FRAME_PROGRESS_PERIOD + FRAME_PROGRESS_PERIOD / 10,
+        "cut after {took:?}"
+    );
 
     env::clock::sleep(3 * FRAME_PROGRESS_PERIOD).await;
-    assert_eq!(node.server.connections(), 2, "who says nothing, or waits for an answer, stays");
+    assert_eq!(
+        node.server.connections(),
+        2,
+        "who says nothing, or waits for an answer, stays"
+    );
     silent.write_all(&metadata(1)).await.unwrap();
     assert_eq!(answered(&mut silent).await, Some(1));
 }

@@ -102,7 +102,12 @@ impl TimeoutMonitor {
         waits: WaitingFor,
     ) -> Option<Duration> {
         let track = |progress: &mut Option<Progress>, waits: bool| match progress {
-            None if waits => *progress = Some(Progress { since: now(), bytes: 0 }),
+            None if waits => {
+                *progress = Some(Progress {
+                    since: now(),
+                    bytes: 0,
+                })
+            }
             Some(_) if !waits => *progress = None,
             Some(_) | None => {}
         };
@@ -157,7 +162,9 @@ impl TimeoutMonitor {
 
     /// Fails if too few bytes of a partial request have arrived in the last `FRAME_PROGRESS_PERIOD`. Otherwise starts the next period once this one is over.
     fn check_request_progress(&mut self, status: &ConnectionStatus) -> Result<(), CloseCause> {
-        let Some(frame) = &mut self.request_progress else { return Ok(()) };
+        let Some(frame) = &mut self.request_progress else {
+            return Ok(());
+        };
         let now = status.now;
         if now.saturating_sub(frame.since) < FRAME_PROGRESS_PERIOD {
             return Ok(());
@@ -166,7 +173,10 @@ impl TimeoutMonitor {
             return Err(CloseCause::Stalled);
         }
 
-        *frame = Progress { since: now, bytes: 0 };
+        *frame = Progress {
+            since: now,
+            bytes: 0,
+        };
         // A request that is still arriving counts as activity.
         self.idle_since = now;
         Ok(())
@@ -174,13 +184,22 @@ impl TimeoutMonitor {
 
     /// Fails if the peer has read nothing of its responses for too long. The limit is shorter if they take memory while the broker is short of it.
     fn check_response_progress(&mut self, status: &ConnectionStatus) -> Result<(), CloseCause> {
-        let Some(progress) = &mut self.response_progress else { return Ok(()) };
+        let Some(progress) = &mut self.response_progress else {
+            return Ok(());
+        };
         let now = status.now;
         let blocks_others = status.is_memory_tight && status.unsent_bytes > FREE_OUTPUT_BYTES;
-        let stall_max = if blocks_others { READER_STALL_CROWDED_MAX } else { READER_STALL_MAX };
+        let stall_max = if blocks_others {
+            READER_STALL_CROWDED_MAX
+        } else {
+            READER_STALL_MAX
+        };
 
         if progress.bytes > 0 {
-            *progress = Progress { since: now, bytes: 0 };
+            *progress = Progress {
+                since: now,
+                bytes: 0,
+            };
             self.idle_since = now;
         } else if now.saturating_sub(progress.since) >= stall_max {
             return Err(CloseCause::SlowReader);

@@ -47,7 +47,11 @@ pub(crate) fn handle(
                     // The coordinator fills this in.
                     unclean_elections: Vec::new(),
                 });
-                match broker.transactions().handle_client_request(add_request).await {
+                match broker
+                    .transactions()
+                    .handle_client_request(add_request)
+                    .await
+                {
                     TransactionReply::AddPartitions(outcome) => outcome.error_code(),
                     other => unreachable!("a request to add was answered with {other:?}"),
                 }

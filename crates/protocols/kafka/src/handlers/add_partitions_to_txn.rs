@@ -41,8 +41,11 @@ pub(crate) fn handle(
 ) -> Reply {
     let broker = server.broker.clone();
     if context.version >= BATCHED_SINCE {
-        let transactions: Vec<_> =
-            request.transactions.into_iter().map(deep_copy_transaction).collect();
+        let transactions: Vec<_> = request
+            .transactions
+            .into_iter()
+            .map(deep_copy_transaction)
+            .collect();
         return Reply::later(async move {
             let mut results = Vec::with_capacity(transactions.len());
             for transaction in transactions {
@@ -87,7 +90,10 @@ fn deep_copy_transaction(
     AddPartitionsToTxnTransaction {
         transactional_id: transaction.transactional_id.deep_copy(),
         topics: topics
-            .map(|topic| AddPartitionsToTxnTopic { name: topic.name.deep_copy(), ..topic })
+            .map(|topic| AddPartitionsToTxnTopic {
+                name: topic.name.deep_copy(),
+                ..topic
+            })
             .collect(),
         ..transaction
     }
@@ -100,10 +106,13 @@ fn reject_if_partitions_missing(
 ) -> Option<Vec<AddPartitionsToTxnTopicResult>> {
     let image = broker.image();
     let exists = |name: &Str, partition_index: i32| {
-        image.topic(name).is_some_and(|topic| topic.partition(partition_index).is_some())
+        image
+            .topic(name)
+            .is_some_and(|topic| topic.partition(partition_index).is_some())
     };
-    let mut requested =
-        topics.iter().flat_map(|topic| topic.partitions.iter().map(|index| (&topic.name, *index)));
+    let mut requested = topics
+        .iter()
+        .flat_map(|topic| topic.partitions.iter().map(|index| (&topic.name, *index)));
     if requested.all(|(name, partition_index)| exists(name, partition_index)) {
         return None;
     }
@@ -124,11 +133,18 @@ async fn add_partitions(
     transaction: AddPartitionsToTxnTransaction,
     transaction_version: i8,
 ) -> Vec<AddPartitionsToTxnTopicResult> {
-    let AddPartitionsToTxnTransaction { verify_only, topics, .. } = transaction;
+    let AddPartitionsToTxnTransaction {
+        verify_only,
+        topics,
+        ..
+    } = transaction;
     let partitions: Vec<TopicPartition> = topics
         .iter()
         .flat_map(|topic| {
-            topic.partitions.iter().map(|partition_index| ((&*topic.name).into(), *partition_index))
+            topic
+                .partitions
+                .iter()
+                .map(|partition_index| ((&*topic.name).into(), *partition_index))
         })
         .collect();
     let request = TransactionRequest::AddPartitions(AddPartitionsRequest {
@@ -139,7 +155,11 @@ async fn add_partitions(
         },
         partitions,
         // A leader only verifies for clients that add partitions themselves, which use the old transaction protocol.
-        version: if verify_only { TRANSACTION_V0 } else { transaction_version },
+        version: if verify_only {
+            TRANSACTION_V0
+        } else {
+            transaction_version
+        },
         verify_only,
         // The coordinator fills this in.
         unclean_elections: Vec::new(),

@@ -21,8 +21,11 @@ pub(crate) fn handle(
     request: AlterClientQuotasRequest,
 ) -> Reply {
     let broker = server.broker.clone();
-    let mut change_sets: Vec<ChangeSet> =
-        request.entries.iter().map(|entry| parse_quota_changes(&broker, entry)).collect();
+    let mut change_sets: Vec<ChangeSet> = request
+        .entries
+        .iter()
+        .map(|entry| parse_quota_changes(&broker, entry))
+        .collect();
     if request.validate_only {
         // The entries are validated by now. Keep their errors, and drop their changes.
         change_sets.iter_mut().flatten().for_each(Vec::clear);
@@ -47,10 +50,12 @@ pub(crate) fn handle(
 
 /// Converts one entry of the request into quota changes, or into the entry's error.
 fn parse_quota_changes(broker: &Broker, entry: &RequestEntryData) -> ChangeSet {
-    let parts = entry
-        .entity
-        .iter()
-        .map(|component| (component.entity_type.as_str(), component.entity_name.as_deref()));
+    let parts = entry.entity.iter().map(|component| {
+        (
+            component.entity_type.as_str(),
+            component.entity_name.as_deref(),
+        )
+    });
     let entity = QuotaEntity::from_parts(parts).ok_or_else(|| {
         ApiError::invalid_request("An entity names user, client-id or ip at most once.")
     })?;

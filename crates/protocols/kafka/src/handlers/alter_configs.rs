@@ -28,7 +28,10 @@ pub(crate) fn handle(
     context: RequestContext,
     request: AlterConfigsRequest,
 ) -> Reply {
-    let resource_keys = request.resources.iter().map(|r| (r.resource_type, &r.resource_name));
+    let resource_keys = request
+        .resources
+        .iter()
+        .map(|r| (r.resource_type, &r.resource_name));
     let duplicates = duplicate_resources(resource_keys);
     let mut alterations = ConfigAlterations::default();
     for resource in &request.resources {
@@ -38,17 +41,28 @@ pub(crate) fn handle(
         } else {
             to_alter_request(&server.broker, resource)
         };
-        alterations.add(resource.resource_type, &resource.resource_name, alter_request);
+        alterations.add(
+            resource.resource_type,
+            &resource.resource_name,
+            alter_request,
+        );
     }
 
     let broker = server.broker.clone();
     let mode = ExecutionMode::from_dry_run_flag(request.validate_only);
     Reply::later(async move {
         let outcomes = alterations.apply(&broker, &context, mode).await;
-        let responses = outcomes.into_iter().map(|(resource_type, resource_name, outcome)| {
-            let (error_code, error_message) = ApiError::response_fields(outcome);
-            AlterConfigsResourceResponse { error_code, error_message, resource_type, resource_name }
-        });
+        let responses = outcomes
+            .into_iter()
+            .map(|(resource_type, resource_name, outcome)| {
+                let (error_code, error_message) = ApiError::response_fields(outcome);
+                AlterConfigsResourceResponse {
+                    error_code,
+                    error_message,
+                    resource_type,
+                    resource_name,
+                }
+            });
         context.encode_response(&AlterConfigsResponse {
             responses: responses.collect(),
             ..AlterConfigsResponse::default()
@@ -62,7 +76,10 @@ fn to_alter_request(
     resource: &AlterConfigsResource,
 ) -> Result<AlterConfigRequest, ApiError> {
     check_config_keys(
-        resource.configs.iter().map(|config| (&config.name, config.value.is_some())),
+        resource
+            .configs
+            .iter()
+            .map(|config| (&config.name, config.value.is_some())),
     )?;
     let target = parse_config_resource(broker, resource.resource_type, &resource.resource_name)?;
     let mut configs = BTreeMap::new();
@@ -70,5 +87,8 @@ fn to_alter_request(
         let value = config.value.as_deref().unwrap_or_default();
         configs.insert(config.name.to_string(), value.to_owned());
     }
-    Ok(AlterConfigRequest { resource: target, change: RequestedChange::Replace(configs) })
+    Ok(AlterConfigRequest {
+        resource: target,
+        change: RequestedChange::Replace(configs),
+    })
 }

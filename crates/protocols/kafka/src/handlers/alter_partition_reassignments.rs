@@ -26,19 +26,30 @@ pub(crate) fn handle(
     let mut reassignments = Vec::new();
     for topic in &request.topics {
         // An unknown name may have any length, and is not copied for each partition.
-        let name = image.topic(&topic.name).map_or("", |existing| &existing.name);
-        reassignments.extend(topic.partitions.iter().map(|partition| NewReplicas {
-            topic: name.to_owned(),
-            partition: partition.partition_index,
-            replicas:
-                partition.replicas.as_ref().map(|ids| ids.iter().copied().map(NodeId).collect()),
+        let name = image
+            .topic(&topic.name)
+            .map_or("", |existing| &existing.name);
+        reassignments.extend(topic.partitions.iter().map(|partition| {
+            NewReplicas {
+                topic: name.to_owned(),
+                partition: partition.partition_index,
+                replicas: partition
+                    .replicas
+                    .as_ref()
+                    .map(|ids| ids.iter().copied().map(NodeId).collect()),
+            }
         }));
     }
 
     Reply::later(async move {
         let allow_replication_factor_change = request.allow_replication_factor_change;
-        let reassign = Reassign { partitions: reassignments, allow_replication_factor_change };
-        let outcome = context.execute_one_admin(&broker, reassign, ExecutionMode::Apply).await;
+        let reassign = Reassign {
+            partitions: reassignments,
+            allow_replication_factor_change,
+        };
+        let outcome = context
+            .execute_one_admin(&broker, reassign, ExecutionMode::Apply)
+            .await;
         let error_code = outcome.error_code().number();
         let error_message = outcome.as_ref().err().and_then(to_error_message);
 
@@ -47,7 +58,10 @@ pub(crate) fn handle(
         let results = outcome.unwrap_or_default().into_iter();
         let mut results = results
             .map(|result| {
-                (result.error_code().number(), result.as_ref().err().and_then(to_error_message))
+                (
+                    result.error_code().number(),
+                    result.as_ref().err().and_then(to_error_message),
+                )
             })
             .chain(top_level_errors);
         let responses = request.topics.into_iter().map(|topic| {
@@ -58,7 +72,10 @@ pub(crate) fn handle(
                     error_message,
                 },
             );
-            ReassignableTopicResponse { name: topic.name, partitions: partitions.collect() }
+            ReassignableTopicResponse {
+                name: topic.name,
+                partitions: partitions.collect(),
+            }
         });
 
         context.encode_response(&AlterPartitionReassignmentsResponse {

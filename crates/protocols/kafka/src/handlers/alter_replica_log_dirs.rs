@@ -38,16 +38,25 @@ pub(crate) fn handle(
                     Err(LogDirMoveError::NoReplica) => ErrorCode::ReplicaNotAvailable,
                     Err(LogDirMoveError::Storage) => ErrorCode::KafkaStorageError,
                 };
-                AlterReplicaLogDirPartitionResult { partition_index, error_code: error.number() }
+                AlterReplicaLogDirPartitionResult {
+                    partition_index,
+                    error_code: error.number(),
+                }
             };
             let partitions = topic.partitions.into_iter().map(start_move).collect();
-            results.push(AlterReplicaLogDirTopicResult { topic_name: topic.name, partitions });
+            results.push(AlterReplicaLogDirTopicResult {
+                topic_name: topic.name,
+                partitions,
+            });
         }
     }
 
     let moves = server.broker.moves().clone();
     Reply::later(async move {
         moves.save().await;
-        context.encode_response(&AlterReplicaLogDirsResponse { results, ..Default::default() })
+        context.encode_response(&AlterReplicaLogDirsResponse {
+            results,
+            ..Default::default()
+        })
     })
 }

@@ -35,7 +35,10 @@ pub(crate) fn handle(
         let topic_id = topic.map(|topic| topic.id.0).unwrap_or_default();
         let partitions = requested_topic.partitions.iter().map(|partition| {
             let id = share_partition_id(topic_id, partition.partition_index);
-            let mut result = Partition { partition_index: id.partition, ..Partition::default() };
+            let mut result = Partition {
+                partition_index: id.partition,
+                ..Partition::default()
+            };
             if topic.is_some_and(|topic| topic.partition(id.partition).is_some()) {
                 new_states.insert(
                     id,
@@ -58,7 +61,10 @@ pub(crate) fn handle(
 
     Reply::later(async move {
         let mut response = AlterShareGroupOffsetsResponse::default();
-        match broker.queues().reset_queues(&group, &Vec::from_iter(new_states.into_values())).await
+        match broker
+            .queues()
+            .reset_queues(&group, &Vec::from_iter(new_states.into_values()))
+            .await
         {
             Ok(()) => response.responses = topics,
             Err(error) => {

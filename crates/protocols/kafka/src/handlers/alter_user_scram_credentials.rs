@@ -42,11 +42,18 @@ pub(crate) fn handle(
         .collect();
     let users = user_names(&request);
     Reply::later(async move {
+        let results = apply_change_sets(&broker, &context, change_sets)
+            .await
+            .into_iter()
+            .zip(users);
         let results =
-            apply_change_sets(&broker, &context, change_sets).await.into_iter().zip(users);
-        let results = results.map(|((error_code, error_message), user)| {
-            AlterUserScramCredentialsResult { user, error_code, error_message }
-        });
+            results.map(
+                |((error_code, error_message), user)| AlterUserScramCredentialsResult {
+                    user,
+                    error_code,
+                    error_message,
+                },
+            );
         context.encode_response(&AlterUserScramCredentialsResponse {
             results: results.collect(),
             ends_logins,
@@ -57,7 +64,10 @@ pub(crate) fn handle(
 
 /// The users that a request names, each once.
 pub(crate) fn user_names(request: &AlterUserScramCredentialsRequest) -> Vec<Str> {
-    alterations_by_user(request).into_keys().map(Str::from).collect()
+    alterations_by_user(request)
+        .into_keys()
+        .map(Str::from)
+        .collect()
 }
 
 /// Groups the upsertions and deletions of a request by user name.
@@ -66,14 +76,26 @@ fn alterations_by_user(
 ) -> BTreeMap<&str, Vec<Alteration<'_>>> {
     let mut alterations = BTreeMap::<&str, Vec<_>>::new();
     for upsertion in &request.upsertions {
-        let alteration = Alteration { mechanism: upsertion.mechanism, upsertion: Some(upsertion) };
-        alterations.entry(&upsertion.name).or_default().push(alteration);
+        let alteration = Alteration {
+            mechanism: upsertion.mechanism,
+            upsertion: Some(upsertion),
+        };
+        alterations
+            .entry(&upsertion.name)
+            .or_default()
+            .push(alteration);
     }
 
     // Deletions come last, because a user without any credential is deleted.
     for deletion in &request.deletions {
-        let alteration = Alteration { mechanism: deletion.mechanism, upsertion: None };
-        alterations.entry(&deletion.name).or_default().push(alteration);
+        let alteration = Alteration {
+            mechanism: deletion.mechanism,
+            upsertion: None,
+        };
+        alterations
+            .entry(&deletion.name)
+            .or_default()
+            .push(alteration);
     }
     alterations
 }
@@ -105,7 +127,10 @@ fn parse_credential_changes(
     let mut changes = Vec::new();
     for alteration in alterations {
         let hash = mechanism_hash(broker, user, alteration).ok_or_else(|| {
-            ApiError::new(ErrorCode::UnsupportedSaslMechanism, "The SCRAM mechanism is unknown.")
+            ApiError::new(
+                ErrorCode::UnsupportedSaslMechanism,
+                "The SCRAM mechanism is unknown.",
+            )
         })?;
         if !seen.insert(hash) {
             return Err(ApiError::new(
@@ -116,21 +141,38 @@ fn parse_credential_changes(
 
         let credential = alteration.upsertion.map(|upsertion| {
             let password = Secret::new(&upsertion.salted_password);
-            Credential::new(hash, &password, &upsertion.salt, upsertion.iterations.cast_unsigned())
+            Credential::new(
+                hash,
+                &password,
+                &upsertion.salt,
+                upsertion.iterations.cast_unsigned(),
+            )
         });
-        changes.push(PolicyChange::SetCredential { user: user.to_owned(), hash, credential });
+        changes.push(PolicyChange::SetCredential {
+            user: user.to_owned(),
+            hash,
+            credential,
+        });
     }
 
-    if ends_logins && alterations.iter().any(|alteration| alteration.upsertion.is_some()) {
+    if ends_logins
+        && alterations
+            .iter()
+            .any(|alteration| alteration.upsertion.is_some())
+    {
         // A new random value for the user invalidates all sessions that were opened under the old one.
-        changes.push(PolicyChange::EndLogins(user.to_owned(), broker.env().random.next_u64()));
+        changes.push(PolicyChange::EndLogins(
+            user.to_owned(),
+            broker.env().random.next_u64(),
+        ));
     }
 
     // This API has its own error code for an invalid credential.
     validate_changes(broker, changes).map_err(|api_error| match api_error.code {
-        ErrorCode::InvalidRequest => {
-            ApiError { code: ErrorCode::UnacceptableCredential, ..api_error }
-        }
+        ErrorCode::InvalidRequest => ApiError {
+            code: ErrorCode::UnacceptableCredential,
+            ..api_error
+        },
         _ => api_error,
     })
 }

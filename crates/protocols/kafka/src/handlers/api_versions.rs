@@ -99,7 +99,10 @@ pub(crate) fn invalid_request_response() -> ApiVersionsResponse {
 }
 
 fn error_response(error: ErrorCode) -> ApiVersionsResponse {
-    ApiVersionsResponse { error_code: error.number(), ..ApiVersionsResponse::default() }
+    ApiVersionsResponse {
+        error_code: error.number(),
+        ..ApiVersionsResponse::default()
+    }
 }
 
 /// The APIs and versions to advertise to clients, sorted by key.
@@ -109,7 +112,11 @@ fn advertised_apis(served_apis: &[ServedApi]) -> Vec<ApiVersion> {
     let mut keys: Vec<ApiVersion> = for_clients
         .map(|api| ApiVersion {
             api_key: api.key.number(),
-            min_version: if api.key == ApiKey::Produce { 0 } else { *api.versions.start() },
+            min_version: if api.key == ApiKey::Produce {
+                0
+            } else {
+                *api.versions.start()
+            },
             max_version: *api.versions.end(),
         })
         .collect();

@@ -19,20 +19,29 @@ pub(super) const NO_BROKER_ID: i32 = -1;
 
 /// All registered brokers, by id.
 pub(super) fn registered(image: &Image, listener_name: &str) -> Vec<BrokerEndpoint> {
-    image.brokers().filter_map(|broker| endpoint_of(broker, listener_name)).collect()
+    image
+        .brokers()
+        .filter_map(|broker| endpoint_of(broker, listener_name))
+        .collect()
 }
 
 /// The brokers that are alive, by id.
 pub(super) fn alive(image: &Image, listener_name: &str) -> Vec<BrokerEndpoint> {
     let alive = image.brokers().filter(|broker| !broker.fenced);
-    alive.filter_map(|broker| endpoint_of(broker, listener_name)).collect()
+    alive
+        .filter_map(|broker| endpoint_of(broker, listener_name))
+        .collect()
 }
 
 /// The brokers that a client should know: those that are alive, or all while the whole cluster stops. After an
 /// empty list, librdkafka forgets every address and never connects again.
 pub(super) fn advertised(image: &Image, listener_name: &str) -> Vec<BrokerEndpoint> {
     let alive = alive(image, listener_name);
-    if alive.is_empty() { registered(image, listener_name) } else { alive }
+    if alive.is_empty() {
+        registered(image, listener_name)
+    } else {
+        alive
+    }
 }
 
 /// A broker, if it is alive.
@@ -47,13 +56,23 @@ pub(super) fn find_alive(image: &Image, listener_name: &str, id: NodeId) -> Opti
 /// of the quorum, which saves a hop.
 pub(super) fn controller_id(image: &Image) -> i32 {
     let leader = image.controller().filter(|leader| image.is_alive(*leader));
-    let any_alive_broker = || image.brokers().find(|broker| !broker.fenced).map(|broker| broker.id);
-    leader.or_else(any_alive_broker).map_or(NO_BROKER_ID, |id| id.0)
+    let any_alive_broker = || {
+        image
+            .brokers()
+            .find(|broker| !broker.fenced)
+            .map(|broker| broker.id)
+    };
+    leader
+        .or_else(any_alive_broker)
+        .map_or(NO_BROKER_ID, |id| id.0)
 }
 
 /// A broker with its endpoint for the listener `listener_name`, or else its first one. `None` if it has no endpoint.
 fn endpoint_of(broker: &BrokerImage, listener_name: &str) -> Option<BrokerEndpoint> {
-    let on_listener = broker.endpoints.iter().find(|endpoint| endpoint.name == listener_name);
+    let on_listener = broker
+        .endpoints
+        .iter()
+        .find(|endpoint| endpoint.name == listener_name);
     let endpoint = on_listener.or(broker.endpoints.first())?;
     Some(BrokerEndpoint {
         id: broker.id.0,

@@ -61,7 +61,12 @@ fn to_response_member(image: &Image, member: &MemberDescription) -> Member {
 }
 
 fn to_response_assignment(image: &Image, units: &AssignmentUnits) -> Assignment {
-    let topic =
-        |(topic_id, topic_name, partitions)| TopicPartitions { topic_id, topic_name, partitions };
-    Assignment { topic_partitions: partitions_by_topic(image, units).map(topic).collect() }
+    let topic = |(topic_id, topic_name, partitions)| TopicPartitions {
+        topic_id,
+        topic_name,
+        partitions,
+    };
+    Assignment {
+        topic_partitions: partitions_by_topic(image, units).map(topic).collect(),
+    }
 }

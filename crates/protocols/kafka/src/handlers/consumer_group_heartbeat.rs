@@ -29,7 +29,11 @@ pub(crate) fn handle(
     request: ConsumerGroupHeartbeatRequest,
 ) -> Reply {
     let broker = server.broker.clone();
-    let member_id = match (context.version, request.member_epoch, request.member_id.as_str()) {
+    let member_id = match (
+        context.version,
+        request.member_epoch,
+        request.member_id.as_str(),
+    ) {
         // Member epoch 0 means that the member joins.
         (0, 0, "") => Str::from(Uuid::from_bytes(broker.env().random.id()).to_string()),
         _ => request.member_id.deep_copy(),
@@ -72,7 +76,11 @@ pub(crate) fn handle(
 }
 
 fn to_response_assignment(units: &AssignmentUnits) -> Assignment {
-    let topics = partitions_by_topic_id(units)
-        .map(|(topic_id, partitions)| TopicPartitions { topic_id, partitions });
-    Assignment { topic_partitions: topics.collect() }
+    let topics = partitions_by_topic_id(units).map(|(topic_id, partitions)| TopicPartitions {
+        topic_id,
+        partitions,
+    });
+    Assignment {
+        topic_partitions: topics.collect(),
+    }
 }

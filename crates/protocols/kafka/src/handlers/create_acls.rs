@@ -31,16 +31,20 @@ pub(crate) fn handle(
             enum_fields,
             [&creation.resource_name, &creation.principal, &creation.host].map(Some),
         )?);
-        Ok(vec![PolicyChange::AddAcl(
-            acl.ok_or_else(|| ApiError::invalid_request("ANY and MATCH are only for filters."))?,
-        )])
+        Ok(vec![PolicyChange::AddAcl(acl.ok_or_else(|| {
+            ApiError::invalid_request("ANY and MATCH are only for filters.")
+        })?)])
     });
 
     let change_sets = change_sets.collect();
     Reply::later(async move {
-        let results = apply_change_sets(&broker, &context, change_sets).await.into_iter();
-        let results = results
-            .map(|(error_code, error_message)| AclCreationResult { error_code, error_message });
+        let results = apply_change_sets(&broker, &context, change_sets)
+            .await
+            .into_iter();
+        let results = results.map(|(error_code, error_message)| AclCreationResult {
+            error_code,
+            error_message,
+        });
         context.encode_response(&CreateAclsResponse {
             results: results.collect(),
             ..Default::default()

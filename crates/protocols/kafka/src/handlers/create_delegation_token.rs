@@ -32,7 +32,10 @@ pub(crate) fn handle(
         .collect();
     let lifetime_ms = Some(request.max_lifetime_ms).filter(|ms| *ms > 0);
     Reply::later(async move {
-        let created = broker.accounts().create_token(&caller, owner, renewers, lifetime_ms).await;
+        let created = broker
+            .accounts()
+            .create_token(&caller, owner, renewers, lifetime_ms)
+            .await;
         let mut response = CreateDelegationTokenResponse {
             error_code: created.error_code().number(),
             ..Default::default()
@@ -61,7 +64,10 @@ pub(crate) fn token_owner(request: &CreateDelegationTokenRequest, caller: &Calle
     match request.owner_principal_name.as_deref() {
         None | Some("") => caller.principal().to_owned(),
         Some(name) => {
-            format!("{}:{name}", request.owner_principal_type.as_deref().unwrap_or("User"))
+            format!(
+                "{}:{name}",
+                request.owner_principal_type.as_deref().unwrap_or("User")
+            )
         }
     }
 }

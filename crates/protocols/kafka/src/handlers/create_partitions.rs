@@ -49,7 +49,10 @@ pub(crate) fn handle(
         let names: Vec<Str> = to_grow.iter().map(|topic| Str::from(&topic.name)).collect();
         let outcomes = context.execute_admin(&broker, to_grow, mode).await;
         for (name, outcome) in names.into_iter().zip(outcomes) {
-            results.push(topic_result(name, outcome.map_err(|error| ApiError::from_error(&error))));
+            results.push(topic_result(
+                name,
+                outcome.map_err(|error| ApiError::from_error(&error)),
+            ));
         }
         context.encode_response(&CreatePartitionsResponse {
             results,
@@ -60,12 +63,23 @@ pub(crate) fn handle(
 
 fn to_grow_topic(topic: &CreatePartitionsTopic) -> GrowTopic {
     let assignments = topic.assignments.as_ref().map(|assignments| {
-        assignments.iter().map(|assignment| assignment.broker_ids.clone()).collect()
+        assignments
+            .iter()
+            .map(|assignment| assignment.broker_ids.clone())
+            .collect()
     });
-    GrowTopic { name: topic.name.to_string(), total: topic.count, assignments }
+    GrowTopic {
+        name: topic.name.to_string(),
+        total: topic.count,
+        assignments,
+    }
 }
 
 fn topic_result(name: Str, outcome: Result<(), ApiError>) -> CreatePartitionsTopicResult {
     let (error_code, error_message) = ApiError::response_fields(outcome);
-    CreatePartitionsTopicResult { name, error_code, error_message }
+    CreatePartitionsTopicResult {
+        name,
+        error_code,
+        error_message,
+    }
 }

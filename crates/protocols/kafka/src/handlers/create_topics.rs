@@ -66,8 +66,10 @@ pub(crate) fn handle(
     let broker = server.broker.clone();
     let mode = ExecutionMode::from_dry_run_flag(request.validate_only);
     Reply::later(async move {
-        let names_and_configs: Vec<_> =
-            to_create.iter().map(|topic| (topic.name.clone(), topic.configs.clone())).collect();
+        let names_and_configs: Vec<_> = to_create
+            .iter()
+            .map(|topic| (topic.name.clone(), topic.configs.clone()))
+            .collect();
         let outcomes = context.execute_admin(&broker, to_create, mode).await;
         let config = broker.config();
         for ((name, overrides), outcome) in names_and_configs.into_iter().zip(outcomes) {
@@ -103,8 +105,10 @@ fn parse_topic(topic: &CreatableTopic) -> Result<CreateTopic, ApiError> {
     }
 
     if !null_keys.is_empty() {
-        let message =
-            format!("Null value not supported for topic configs: {}", null_keys.join(","));
+        let message = format!(
+            "Null value not supported for topic configs: {}",
+            null_keys.join(",")
+        );
         return Err(ApiError::new(ErrorCode::InvalidConfig, message));
     }
 
@@ -138,7 +142,10 @@ fn parse_assignments(topic: &CreatableTopic) -> Result<BTreeMap<i32, Vec<i32>>, 
 
     for assignment in &topic.assignments {
         let partition_index = assignment.partition_index;
-        if by_partition.insert(partition_index, assignment.broker_ids.clone()).is_some() {
+        if by_partition
+            .insert(partition_index, assignment.broker_ids.clone())
+            .is_some()
+        {
             return Err(ApiError::new(
                 ErrorCode::InvalidReplicaAssignment,
                 format!(
@@ -157,13 +164,20 @@ fn detailed_result(
     config: &BrokerConfig,
 ) -> CreatableTopicResult {
     let configs =
-        config.describe_topic(overrides).into_iter().map(|config| CreatableTopicConfigs {
-            name: Str::from_static(config.name),
-            value: if config.sensitive { None } else { config.value.map(Str::from) },
-            read_only: config.read_only,
-            config_source: config.source.wire_code(),
-            is_sensitive: config.sensitive,
-        });
+        config
+            .describe_topic(overrides)
+            .into_iter()
+            .map(|config| CreatableTopicConfigs {
+                name: Str::from_static(config.name),
+                value: if config.sensitive {
+                    None
+                } else {
+                    config.value.map(Str::from)
+                },
+                read_only: config.read_only,
+                config_source: config.source.wire_code(),
+                is_sensitive: config.sensitive,
+            });
     CreatableTopicResult {
         name: Str::from(&created.name),
         topic_id: created.id.0,

@@ -32,18 +32,27 @@ pub(crate) fn handle(
                 requested.operation,
                 requested.permission_type,
             ],
-            [&requested.resource_name_filter, &requested.principal_filter, &requested.host_filter]
-                .map(Option::as_ref),
+            [
+                &requested.resource_name_filter,
+                &requested.principal_filter,
+                &requested.host_filter,
+            ]
+            .map(Option::as_ref),
         )
     });
 
     let filters: Vec<_> = filters.collect();
     Reply::later(async move {
         // Read the newest policy, so that an ACL that was just added through another node does not survive.
-        let policy =
-            broker.accounts().newest_policy().await.map_err(|error| ApiError::from_error(&error));
-        let mut remaining_acls: Vec<&Acl> =
-            policy.iter().flat_map(|policy| policy.acls().iter()).collect();
+        let policy = broker
+            .accounts()
+            .newest_policy()
+            .await
+            .map_err(|error| ApiError::from_error(&error));
+        let mut remaining_acls: Vec<&Acl> = policy
+            .iter()
+            .flat_map(|policy| policy.acls().iter())
+            .collect();
         let mut change_sets = Vec::new();
         let mut matching_acls_by_filter = Vec::new();
         for filter in filters {
@@ -63,9 +72,14 @@ pub(crate) fn handle(
             .await
             .into_iter()
             .zip(matching_acls_by_filter);
-        let results = results.map(|((error_code, error_message), matching_acls)| {
-            DeleteAclsFilterResult { error_code, error_message, matching_acls }
-        });
+        let results =
+            results.map(
+                |((error_code, error_message), matching_acls)| DeleteAclsFilterResult {
+                    error_code,
+                    error_message,
+                    matching_acls,
+                },
+            );
         context.encode_response(&DeleteAclsResponse {
             filter_results: results.collect(),
             ..Default::default()

@@ -24,7 +24,10 @@ pub(crate) fn handle(
     request: DeleteGroupsRequest,
 ) -> Reply {
     let mut seen = HashSet::new();
-    let names = request.groups_names.iter().filter(|name| seen.insert(name.as_str()));
+    let names = request
+        .groups_names
+        .iter()
+        .filter(|name| seen.insert(name.as_str()));
     let names: Vec<String> = names.map(|name| name.to_string()).collect();
     let broker = server.broker.clone();
     Reply::later(async move {
@@ -38,7 +41,9 @@ pub(crate) fn handle(
                 error_message: outcome.err().map(|error| error.to_string().into()),
             });
         }
-        context
-            .encode_response(&DeleteGroupsResponse { results, ..DeleteGroupsResponse::default() })
+        context.encode_response(&DeleteGroupsResponse {
+            results,
+            ..DeleteGroupsResponse::default()
+        })
     })
 }

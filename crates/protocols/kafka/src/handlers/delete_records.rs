@@ -49,30 +49,39 @@ pub(crate) fn handle(
 fn delete_all_partitions(broker: &Broker, request: DeleteRecordsRequest) -> DeleteRecordsResponse {
     let topics = request.topics.into_iter().map(|requested_topic| {
         let topic = broker.topic(TopicRef::Name(&requested_topic.name));
-        let partitions = requested_topic.partitions.iter().map(|partition| match &topic {
-            Ok(topic) if topic.internal => {
-                partition_result(partition, Err(ErrorCode::InvalidTopicException))
-            }
-            Ok(topic) => {
-                let cleanup = topic.config().log.cleanup;
-                let policy_allows_delete = cleanup.delete || !cleanup.compact;
-                let replica = topic.leader_partition(partition.partition_index);
-                partition_result(
-                    partition,
-                    delete_partition_records(
-                        broker,
-                        replica,
-                        policy_allows_delete,
-                        partition.offset,
-                    ),
-                )
-            }
-            Err(error) => partition_result(partition, Err(error.error_code())),
-        });
+        let partitions = requested_topic
+            .partitions
+            .iter()
+            .map(|partition| match &topic {
+                Ok(topic) if topic.internal => {
+                    partition_result(partition, Err(ErrorCode::InvalidTopicException))
+                }
+                Ok(topic) => {
+                    let cleanup = topic.config().log.cleanup;
+                    let policy_allows_delete = cleanup.delete || !cleanup.compact;
+                    let replica = topic.leader_partition(partition.partition_index);
+                    partition_result(
+                        partition,
+                        delete_partition_records(
+                            broker,
+                            replica,
+                            policy_allows_delete,
+                            partition.offset,
+                        ),
+                    )
+                }
+                Err(error) => partition_result(partition, Err(error.error_code())),
+            });
         let partitions = partitions.collect();
-        DeleteRecordsTopicResult { name: requested_topic.name, partitions }
+        DeleteRecordsTopicResult {
+            name: requested_topic.name,
+            partitions,
+        }
     });
-    DeleteRecordsResponse { topics: topics.collect(), ..DeleteRecordsResponse::default() }
+    DeleteRecordsResponse {
+        topics: topics.collect(),
+        ..DeleteRecordsResponse::default()
+    }
 }
 
 /// Deletes a partition's records below `offset`, and returns the new log start offset. Fails unless `policy_allows_delete`, which comes from the topic's `cleanup.policy`.

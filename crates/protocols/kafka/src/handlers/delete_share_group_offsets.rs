@@ -23,17 +23,28 @@ pub(crate) fn handle(
 ) -> Reply {
     let broker = server.broker.clone();
     let group = request.group_id.deep_copy();
-    let names: BTreeSet<String> =
-        request.topics.iter().map(|topic| topic.topic_name.to_string()).collect();
+    let names: BTreeSet<String> = request
+        .topics
+        .iter()
+        .map(|topic| topic.topic_name.to_string())
+        .collect();
     Reply::later(async move {
         let mut response = DeleteShareGroupOffsetsResponse::default();
-        match broker.queues().delete_queues(&group, |name| names.contains(name)).await {
+        match broker
+            .queues()
+            .delete_queues(&group, |name| names.contains(name))
+            .await
+        {
             Ok(deleted) => {
-                let ids: HashMap<_, _> =
-                    deleted.iter().map(|topic| (&*topic.name, topic.id)).collect();
-                response
-                    .responses
-                    .extend(names.iter().map(|name| topic_result(name, ids.get(&**name).copied())));
+                let ids: HashMap<_, _> = deleted
+                    .iter()
+                    .map(|topic| (&*topic.name, topic.id))
+                    .collect();
+                response.responses.extend(
+                    names
+                        .iter()
+                        .map(|name| topic_result(name, ids.get(&**name).copied())),
+                );
             }
             Err(error) => {
                 (response.error_code, response.error_message) =
@@ -55,5 +66,10 @@ fn topic_result(name: &str, deleted_topic_id: Option<[u8; 16]>) -> Topic {
     let (error_code, error_message) =
         ApiError::response_fields(deleted_topic_id.map(drop).ok_or_else(no_offsets_error));
     let topic_id = Uuid::from_bytes(deleted_topic_id.unwrap_or_default());
-    Topic { topic_name: name.into(), topic_id, error_code, error_message }
+    Topic {
+        topic_name: name.into(),
+        topic_id,
+        error_code,
+        error_message,
+    }
 }

@@ -51,18 +51,28 @@ pub(crate) fn handle(
     if !server.broker.config().delete_topic_enable {
         let api_error = deletion_disabled_error(context.version);
         results.extend(
-            identifiers.into_iter().map(|identifier| error_result(identifier, api_error.clone())),
+            identifiers
+                .into_iter()
+                .map(|identifier| error_result(identifier, api_error.clone())),
         );
         let responses = results;
-        let response = DeleteTopicsResponse { responses, ..DeleteTopicsResponse::default() };
+        let response = DeleteTopicsResponse {
+            responses,
+            ..DeleteTopicsResponse::default()
+        };
         return Reply::Now(context.encode_response(&response));
     }
 
     let to_delete = resolve_topics(&server.broker.image(), identifiers, &mut results);
     let broker = server.broker.clone();
     Reply::later(async move {
-        let deletions = to_delete.iter().map(|to_delete| to_delete.topic.clone()).collect();
-        let outcomes = context.execute_admin(&broker, deletions, ExecutionMode::Apply).await;
+        let deletions = to_delete
+            .iter()
+            .map(|to_delete| to_delete.topic.clone())
+            .collect();
+        let outcomes = context
+            .execute_admin(&broker, deletions, ExecutionMode::Apply)
+            .await;
         for (to_delete, outcome) in to_delete.into_iter().zip(outcomes) {
             results.push(match outcome {
                 Ok(()) => DeletableTopicResult {
@@ -73,9 +83,10 @@ pub(crate) fn handle(
                 Err(error) => {
                     let api_error = match ApiError::from_error(&error) {
                         // Somebody else deleted it meanwhile.
-                        ApiError { code: ErrorCode::UnknownTopicId, .. } => {
-                            unknown_topic_error(&to_delete.identifier)
-                        }
+                        ApiError {
+                            code: ErrorCode::UnknownTopicId,
+                            ..
+                        } => unknown_topic_error(&to_delete.identifier),
                         api_error => api_error,
                     };
                     error_result(to_delete.identifier, api_error)
@@ -84,8 +95,10 @@ pub(crate) fn handle(
         }
 
         let responses = results;
-        context
-            .encode_response(&DeleteTopicsResponse { responses, ..DeleteTopicsResponse::default() })
+        context.encode_response(&DeleteTopicsResponse {
+            responses,
+            ..DeleteTopicsResponse::default()
+        })
     })
 }
 
@@ -98,8 +111,12 @@ fn unique_identifiers(
 ) -> Vec<TopicIdentifier> {
     let mut identifiers = Vec::new();
     if version < TOPIC_IDS_SINCE {
-        identifiers
-            .extend(request.topic_names.iter().map(|name| TopicIdentifier::Name(name.deep_copy())));
+        identifiers.extend(
+            request
+                .topic_names
+                .iter()
+                .map(|name| TopicIdentifier::Name(name.deep_copy())),
+        );
     }
 
     for topic in request.topics {
@@ -126,8 +143,11 @@ fn unique_identifiers(
     }
 
     let mut seen = HashSet::new();
-    let duplicates: HashSet<TopicIdentifier> =
-        identifiers.iter().filter(|identifier| !seen.insert(*identifier)).cloned().collect();
+    let duplicates: HashSet<TopicIdentifier> = identifiers
+        .iter()
+        .filter(|identifier| !seen.insert(*identifier))
+        .cloned()
+        .collect();
     identifiers.retain(|identifier| !duplicates.contains(identifier));
     for identifier in duplicates {
         let message = match identifier {
@@ -152,7 +172,10 @@ fn resolve_topics(
             TopicIdentifier::Name(name) => image.topic(name),
             TopicIdentifier::Id(id) => image.topic_by_id(TopicId(*id)),
         };
-        match topic.map(|topic| DeleteTopic { name: topic.name.to_string(), id: topic.id }) {
+        match topic.map(|topic| DeleteTopic {
+            name: topic.name.to_string(),
+            id: topic.id,
+        }) {
             None => {
                 let api_error = unknown_topic_error(&identifier);
                 results.push(error_result(identifier, api_error));
@@ -175,9 +198,10 @@ fn unknown_topic_error(identifier: &TopicIdentifier) -> ApiError {
             ErrorCode::UnknownTopicOrPartition,
             "This server does not host this topic-partition.",
         ),
-        TopicIdentifier::Id(_) => {
-            ApiError::new(ErrorCode::UnknownTopicId, "This server does not host this topic ID.")
-        }
+        TopicIdentifier::Id(_) => ApiError::new(
+            ErrorCode::UnknownTopicId,
+            "This server does not host this topic ID.",
+        ),
     }
 }
 
@@ -186,7 +210,10 @@ fn deletion_disabled_error(version: i16) -> ApiError {
         let message = "This version does not support topic deletion being disabled.";
         return ApiError::invalid_request(message);
     }
-    ApiError::new(ErrorCode::TopicDeletionDisabled, "Topic deletion is disabled.")
+    ApiError::new(
+        ErrorCode::TopicDeletionDisabled,
+        "Topic deletion is disabled.",
+    )
 }
 
 fn error_result(identifier: TopicIdentifier, api_error: ApiError) -> DeletableTopicResult {
@@ -195,5 +222,10 @@ fn error_result(identifier: TopicIdentifier, api_error: ApiError) -> DeletableTo
         TopicIdentifier::Name(name) => (Some(name), Uuid::nil()),
         TopicIdentifier::Id(id) => (None, id),
     };
-    DeletableTopicResult { name, topic_id, error_code, error_message }
+    DeletableTopicResult {
+        name,
+        topic_id,
+        error_code,
+        error_message,
+    }
 }

@@ -41,12 +41,22 @@ fn find_matching_acls(
             request.operation,
             request.permission_type,
         ],
-        [&request.resource_name_filter, &request.principal_filter, &request.host_filter]
-            .map(Option::as_ref),
+        [
+            &request.resource_name_filter,
+            &request.principal_filter,
+            &request.host_filter,
+        ]
+        .map(Option::as_ref),
     )?;
 
     let mut resources: Vec<DescribeAclsResource> = Vec::new();
-    for acl in broker.guard().policy().acls().iter().filter(|acl| filter.matches(acl)) {
+    for acl in broker
+        .guard()
+        .policy()
+        .acls()
+        .iter()
+        .filter(|acl| filter.matches(acl))
+    {
         let resource_type = acl.kind.number();
         let (pattern_type, permission_type) = pattern_and_permission_types(acl);
         let description = AclDescription {
@@ -59,7 +69,11 @@ fn find_matching_acls(
         let pattern = (resource_type, pattern_type, acl.name.as_str());
         // The policy lists the ACLs of one resource pattern one after another.
         match resources.last_mut().filter(|last| {
-            (last.resource_type, last.pattern_type, last.resource_name.as_str()) == pattern
+            (
+                last.resource_type,
+                last.pattern_type,
+                last.resource_name.as_str(),
+            ) == pattern
         }) {
             Some(resource) => resource.acls.push(description),
             None => resources.push(DescribeAclsResource {

@@ -61,21 +61,25 @@ pub(crate) fn handle(
     };
 
     let policy = server.broker.guard().policy();
-    let entries =
-        policy.quotas().iter().filter(|(entity, _)| is_selected(entity)).map(|(entity, rates)| {
-            EntryData {
-                entity: entity
-                    .parts()
-                    .map(|(kind, name)| EntityData {
-                        entity_type: kind.into(),
-                        entity_name: name.map(Into::into),
-                    })
-                    .collect(),
-                values: rates
-                    .iter()
-                    .map(|(kind, rate)| ValueData { key: kind.name().into(), value: rate.get() })
-                    .collect(),
-            }
+    let entries = policy
+        .quotas()
+        .iter()
+        .filter(|(entity, _)| is_selected(entity))
+        .map(|(entity, rates)| EntryData {
+            entity: entity
+                .parts()
+                .map(|(kind, name)| EntityData {
+                    entity_type: kind.into(),
+                    entity_name: name.map(Into::into),
+                })
+                .collect(),
+            values: rates
+                .iter()
+                .map(|(kind, rate)| ValueData {
+                    key: kind.name().into(),
+                    value: rate.get(),
+                })
+                .collect(),
         });
     response.entries = Some(entries.collect());
     Reply::Now(context.encode_response(&response))

@@ -39,12 +39,18 @@ pub(crate) fn handle(
         documentation: request.include_documentation,
     };
     let results = request.resources.into_iter().map(|resource| {
-        let described =
-            describe_resource(&server.broker, resource.resource_type, &resource.resource_name);
+        let described = describe_resource(
+            &server.broker,
+            resource.resource_type,
+            &resource.resource_name,
+        );
         resource_result(resource, described, options)
     });
     let results = results.collect();
-    Reply::Now(context.encode_response(&DescribeConfigsResponse { results, ..Default::default() }))
+    Reply::Now(context.encode_response(&DescribeConfigsResponse {
+        results,
+        ..Default::default()
+    }))
 }
 
 /// All configs of one resource. Fails if the resource is invalid, is an unknown topic, or is another broker. Loggers and client metrics have no configs in Walser, so a valid request for them gets an empty list.
@@ -57,7 +63,10 @@ fn describe_resource(
         TOPIC => {
             check_topic_name(name).map_err(|error| ApiError::from_error(&error))?;
             if broker.image().topic(name).is_none() {
-                return Err(ApiError::new(ErrorCode::UnknownTopicOrPartition, String::new()));
+                return Err(ApiError::new(
+                    ErrorCode::UnknownTopicOrPartition,
+                    String::new(),
+                ));
             }
             Ok(broker.settings().describe_topic_config(name))
         }
@@ -81,13 +90,15 @@ fn describe_resource(
             ))),
             Err(_) => Err(invalid_broker_id_error(name)),
         },
-        CLIENT_METRICS if name.is_empty() => {
-            Err(ApiError::invalid_request("Client metrics subscription name must not be empty"))
-        }
+        CLIENT_METRICS if name.is_empty() => Err(ApiError::invalid_request(
+            "Client metrics subscription name must not be empty",
+        )),
         GROUP if name.is_empty() => Err(ApiError::invalid_request("Group name must not be empty")),
         GROUP => Ok(broker.settings().describe_group_config(name)),
         CLIENT_METRICS => Ok(Vec::new()),
-        other => Err(ApiError::invalid_request(format!("Unknown resource type {other}"))),
+        other => Err(ApiError::invalid_request(format!(
+            "Unknown resource type {other}"
+        ))),
     }
 }
 
@@ -127,10 +138,18 @@ fn to_response_config(
     config: DescribedConfig,
     options: DescribeOptions,
 ) -> DescribeConfigsResourceResult {
-    let synonyms = if options.synonyms { config.synonyms } else { Vec::new() };
+    let synonyms = if options.synonyms {
+        config.synonyms
+    } else {
+        Vec::new()
+    };
     DescribeConfigsResourceResult {
         name: Str::from_static(config.name),
-        value: if config.sensitive { None } else { config.value.map(Str::from) },
+        value: if config.sensitive {
+            None
+        } else {
+            config.value.map(Str::from)
+        },
         read_only: config.read_only,
         config_source: config.source.wire_code(),
         is_sensitive: config.sensitive,
@@ -138,11 +157,17 @@ fn to_response_config(
             .into_iter()
             .map(|synonym| DescribeConfigsSynonym {
                 name: Str::from_static(synonym.name),
-                value: if config.sensitive { None } else { synonym.value.map(Str::from) },
+                value: if config.sensitive {
+                    None
+                } else {
+                    synonym.value.map(Str::from)
+                },
                 source: synonym.source.wire_code(),
             })
             .collect(),
         config_type: config.value_type.wire_code(),
-        documentation: options.documentation.then(|| Str::from_static(config.documentation)),
+        documentation: options
+            .documentation
+            .then(|| Str::from_static(config.documentation)),
     }
 }

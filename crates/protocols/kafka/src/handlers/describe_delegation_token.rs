@@ -22,7 +22,10 @@ pub(crate) fn handle(
     context: RequestContext,
     request: DescribeDelegationTokenRequest,
 ) -> Reply {
-    let visible_tokens = server.broker.accounts().describe_tokens(&context.caller(&server.broker));
+    let visible_tokens = server
+        .broker
+        .accounts()
+        .describe_tokens(&context.caller(&server.broker));
     let owners: HashSet<String> = request
         .owners
         .iter()
@@ -31,9 +34,15 @@ pub(crate) fn handle(
         .collect();
 
     let is_requested = |token: &DelegationToken| {
-        request.owners.is_none() || token.principals().any(|principal| owners.contains(principal))
+        request.owners.is_none()
+            || token
+                .principals()
+                .any(|principal| owners.contains(principal))
     };
-    let selected = visible_tokens.iter().flatten().filter(|(token, _)| is_requested(token));
+    let selected = visible_tokens
+        .iter()
+        .flatten()
+        .filter(|(token, _)| is_requested(token));
     Reply::Now(
         context.encode_response(&DescribeDelegationTokenResponse {
             error_code: visible_tokens.error_code().number(),
@@ -52,7 +61,11 @@ fn to_response_token(
     version: i16,
 ) -> DescribedDelegationToken {
     let (principal_type, principal_name) = split_principal(&token.owner);
-    let requester = split_principal(if version >= REQUESTER_SINCE { &token.requester } else { "" });
+    let requester = split_principal(if version >= REQUESTER_SINCE {
+        &token.requester
+    } else {
+        ""
+    });
     let renewer = |(principal_type, principal_name)| DescribedDelegationTokenRenewer {
         principal_type,
         principal_name,

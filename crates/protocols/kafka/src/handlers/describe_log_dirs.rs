@@ -46,7 +46,10 @@ pub(crate) fn handle(
         ..DescribeLogDirsResult::default()
     });
     let results = online.chain(offline).collect();
-    Reply::Now(context.encode_response(&DescribeLogDirsResponse { results, ..Default::default() }))
+    Reply::Now(context.encode_response(&DescribeLogDirsResponse {
+        results,
+        ..Default::default()
+    }))
 }
 
 /// The result for one log directory, with its total and free space. It has an error if the directory has failed.
@@ -136,6 +139,8 @@ fn describe_topic_in_dir(
         .filter(|replica| is_requested(replica.id().index))
         .filter_map(describe)
         .collect();
-    (!partitions.is_empty())
-        .then(|| DescribeLogDirsTopic { name: Str::from(&*topic.name), partitions })
+    (!partitions.is_empty()).then(|| DescribeLogDirsTopic {
+        name: Str::from(&*topic.name),
+        partitions,
+    })
 }

@@ -27,28 +27,45 @@ pub(crate) fn handle(
 ) -> Reply {
     let topics = request.topics.into_iter().map(|requested_topic| {
         let topic = server.broker.topic(TopicRef::Name(&requested_topic.name));
-        let partitions = requested_topic.partition_indexes.iter().map(|partition_index| {
-            let topic = topic.as_ref().map_err(|error| *error);
-            let replica = topic.and_then(|topic| topic.leader_partition(*partition_index));
-            let partition_log =
-                replica.and_then(|replica| replica.log().map_err(|_| PartitionError::Offline));
-            let outcome = partition_log.as_ref().map(|_| ()).map_err(ApiError::from_error);
-            let (_, error_message) = ApiError::response_fields(outcome);
-            PartitionResponse {
-                partition_index: *partition_index,
-                error_code: partition_log.error_code().number(),
-                error_message,
-                active_producers: partition_log.map_or_else(
-                    |_| Vec::new(),
-                    |log| log.active_producers().iter().map(to_producer_state).collect(),
-                ),
-            }
-        });
+        let partitions = requested_topic
+            .partition_indexes
+            .iter()
+            .map(|partition_index| {
+                let topic = topic.as_ref().map_err(|error| *error);
+                let replica = topic.and_then(|topic| topic.leader_partition(*partition_index));
+                let partition_log =
+                    replica.and_then(|replica| replica.log().map_err(|_| PartitionError::Offline));
+                let outcome = partition_log
+                    .as_ref()
+                    .map(|_| ())
+                    .map_err(ApiError::from_error);
+                let (_, error_message) = ApiError::response_fields(outcome);
+                PartitionResponse {
+                    partition_index: *partition_index,
+                    error_code: partition_log.error_code().number(),
+                    error_message,
+                    active_producers: partition_log.map_or_else(
+                        |_| Vec::new(),
+                        |log| {
+                            log.active_producers()
+                                .iter()
+                                .map(to_producer_state)
+                                .collect()
+                        },
+                    ),
+                }
+            });
         let partitions = partitions.collect();
-        TopicResponse { name: requested_topic.name, partitions }
+        TopicResponse {
+            name: requested_topic.name,
+            partitions,
+        }
     });
     let topics = topics.collect();
-    Reply::Now(context.encode_response(&DescribeProducersResponse { topics, ..Default::default() }))
+    Reply::Now(context.encode_response(&DescribeProducersResponse {
+        topics,
+        ..Default::default()
+    }))
 }
 
 fn to_producer_state(producer: &ProducerEntry) -> ProducerState {

@@ -48,11 +48,18 @@ pub(crate) fn handle(
             },
         };
         let partitions = topic.partitions.into_iter().map(describe).collect();
-        ResponseTopicData { topic_name: topic.topic_name, partitions }
+        ResponseTopicData {
+            topic_name: topic.topic_name,
+            partitions,
+        }
     });
 
     let topics = topics.collect();
-    let nodes = if context.version >= NODES_SINCE { registered_nodes(server) } else { Vec::new() };
+    let nodes = if context.version >= NODES_SINCE {
+        registered_nodes(server)
+    } else {
+        Vec::new()
+    };
     Reply::Now(context.encode_response(&DescribeQuorumResponse {
         topics,
         nodes,
@@ -63,11 +70,16 @@ pub(crate) fn handle(
 /// Describes the Raft quorum as partition 0 of the metadata topic. `now` is the wall-clock time in milliseconds. -1 stands for an unknown time or offset.
 fn describe_metadata_partition(status: &QuorumStatus, now: i64) -> ResponsePartitionData {
     let to_replica_state = |to_replica_state: &MemberStatus| {
-        let ago = to_replica_state.heard_ms_ago.and_then(|ago| i64::try_from(ago).ok());
+        let ago = to_replica_state
+            .heard_ms_ago
+            .and_then(|ago| i64::try_from(ago).ok());
         let last_heard_at = ago.map_or(-1, |ago| now - ago);
         let is_leader = status.leader == Some(to_replica_state.node);
-        let last_stored_index =
-            if is_leader { Some(status.committed) } else { to_replica_state.stored };
+        let last_stored_index = if is_leader {
+            Some(status.committed)
+        } else {
+            to_replica_state.stored
+        };
         ReplicaState {
             replica_id: to_replica_state.node.0,
             replica_directory_id: Uuid::nil(),
@@ -77,7 +89,9 @@ fn describe_metadata_partition(status: &QuorumStatus, now: i64) -> ResponseParti
         }
     };
     ResponsePartitionData {
-        leader_id: status.leader.map_or(brokers::NO_BROKER_ID, |leader| leader.0),
+        leader_id: status
+            .leader
+            .map_or(brokers::NO_BROKER_ID, |leader| leader.0),
         leader_epoch: i32::try_from(status.term).unwrap_or(i32::MAX),
         high_watermark: end_offset_of(status.committed),
         current_voters: status.voters.iter().map(to_replica_state).collect(),

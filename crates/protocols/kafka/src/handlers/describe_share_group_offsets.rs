@@ -35,15 +35,20 @@ pub(crate) fn handle(
             if !seen.insert(&*requested_group.group_id) {
                 continue;
             }
-            let mut group =
-                Group { group_id: requested_group.group_id.clone(), ..Group::default() };
+            let mut group = Group {
+                group_id: requested_group.group_id.clone(),
+                ..Group::default()
+            };
             let outcome = describe_group_offsets(&broker, requested_group)
                 .await
                 .map(|topics| group.topics = topics);
             (group.error_code, group.error_message) = ApiError::response_fields(outcome);
             groups.push(group);
         }
-        context.encode_response(&DescribeShareGroupOffsetsResponse { groups, ..Default::default() })
+        context.encode_response(&DescribeShareGroupOffsetsResponse {
+            groups,
+            ..Default::default()
+        })
     })
 }
 
@@ -57,10 +62,13 @@ async fn describe_group_offsets(
     let queues = group.topics.as_ref().map(|topics| {
         let mut queues = BTreeSet::new();
         for (topic, partition_indexes) in topics.iter().filter_map(|requested| {
-            image.topic(&requested.topic_name).zip(Some(&requested.partitions))
+            image
+                .topic(&requested.topic_name)
+                .zip(Some(&requested.partitions))
         }) {
-            let existing =
-                partition_indexes.iter().filter(|index| topic.partition(**index).is_some());
+            let existing = partition_indexes
+                .iter()
+                .filter(|index| topic.partition(**index).is_some());
             queues.extend(existing.map(|index| share_partition_id(topic.id.0, *index)));
         }
         Vec::from_iter(queues)
@@ -71,22 +79,34 @@ async fn describe_group_offsets(
         .describe_queues(&group.group_id, queues)
         .await
         .map_err(|error| ApiError::from_error(&error))?;
-    let without_state =
-        |partition_index| Partition { partition_index, start_offset: -1, ..Partition::default() };
+    let without_state = |partition_index| Partition {
+        partition_index,
+        start_offset: -1,
+        ..Partition::default()
+    };
     let with_state = described.into_iter().map(|(state, lag)| {
         let start_offset = state.encoded_start_offset();
         let leader_epoch = state.leader_epoch.0;
         let lag = lag.unwrap_or(-1);
         (
             state.id,
-            Partition { start_offset, leader_epoch, lag, ..without_state(state.id.partition) },
+            Partition {
+                start_offset,
+                leader_epoch,
+                lag,
+                ..without_state(state.id.partition)
+            },
         )
     });
 
     let Some(topics) = &group.topics else {
         let topic = |(topic_id, partitions)| {
             let topic_name = (&*image.topic_by_id(TopicId(topic_id))?.name).into();
-            Some(Topic { topic_name, topic_id, partitions })
+            Some(Topic {
+                topic_name,
+                topic_id,
+                partitions,
+            })
         };
         return Ok(group_by_topic(with_state).filter_map(topic).collect());
     };
@@ -101,7 +121,11 @@ async fn describe_group_offsets(
                 .unwrap_or(without_state(index))
         };
         let partitions = topic.partitions.iter().map(partition).collect();
-        Topic { topic_name: topic.topic_name.clone(), topic_id, partitions }
+        Topic {
+            topic_name: topic.topic_name.clone(),
+            topic_id,
+            partitions,
+        }
     });
     Ok(topics.collect())
 }

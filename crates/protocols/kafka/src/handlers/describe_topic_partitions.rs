@@ -55,7 +55,10 @@ pub(crate) fn handle(
         next_cursor: None,
     };
 
-    let first_name = request.cursor.as_ref().map_or("", |cursor| cursor.topic_name.as_str());
+    let first_name = request
+        .cursor
+        .as_ref()
+        .map_or("", |cursor| cursor.topic_name.as_str());
     if request.topics.is_empty() {
         // The image is sorted by name.
         let topics = image.topics().skip_while(|topic| &*topic.name < first_name);
@@ -92,9 +95,14 @@ pub(crate) fn handle(
 
 /// Checks that the cursor, if there is one, names a requested topic and a partition that is not negative.
 fn check_cursor(request: &DescribeTopicPartitionsRequest) -> Result<(), ErrorCode> {
-    let Some(cursor) = &request.cursor else { return Ok(()) };
+    let Some(cursor) = &request.cursor else {
+        return Ok(());
+    };
     let is_named = request.topics.is_empty()
-        || request.topics.iter().any(|topic| topic.name == cursor.topic_name);
+        || request
+            .topics
+            .iter()
+            .any(|topic| topic.name == cursor.topic_name);
     if is_named && cursor.partition_index >= 0 {
         return Ok(());
     }
@@ -167,7 +175,10 @@ impl Page<'_> {
     /// Whether the page has space for another topic. If not, sets the next cursor to the topic `name`.
     fn check_space_for(&mut self, name: &str) -> bool {
         if self.partitions_left == 0 {
-            self.next_cursor = Some(Cursor { topic_name: Str::from(name), partition_index: 0 });
+            self.next_cursor = Some(Cursor {
+                topic_name: Str::from(name),
+                partition_index: 0,
+            });
         }
         self.partitions_left > 0
     }
@@ -190,7 +201,12 @@ fn describe_partition(
         replica_nodes: leadership.replicas,
         isr_nodes: leadership.in_sync,
         eligible_leader_replicas: Some(
-            partition.election_state.eligible.iter().map(|node| node.0).collect(),
+            partition
+                .election_state
+                .eligible
+                .iter()
+                .map(|node| node.0)
+                .collect(),
         ),
         last_known_elr: Some(Vec::new()),
         offline_replicas: leadership.offline,
@@ -202,11 +218,14 @@ fn error_response(
     request: &DescribeTopicPartitionsRequest,
     error: ErrorCode,
 ) -> DescribeTopicPartitionsResponse {
-    let topics = request.topics.iter().map(|topic| DescribeTopicPartitionsResponseTopic {
-        error_code: error.number(),
-        name: Some(topic.name.clone()),
-        ..DescribeTopicPartitionsResponseTopic::default()
-    });
+    let topics = request
+        .topics
+        .iter()
+        .map(|topic| DescribeTopicPartitionsResponseTopic {
+            error_code: error.number(),
+            name: Some(topic.name.clone()),
+            ..DescribeTopicPartitionsResponseTopic::default()
+        });
     DescribeTopicPartitionsResponse {
         topics: topics.collect(),
         ..DescribeTopicPartitionsResponse::default()

@@ -21,11 +21,17 @@ pub(crate) fn handle(
     request: DescribeTransactionsRequest,
 ) -> Reply {
     let broker = server.broker.clone();
-    let ids: Vec<Str> = request.transactional_ids.iter().map(Str::deep_copy).collect();
+    let ids: Vec<Str> = request
+        .transactional_ids
+        .iter()
+        .map(Str::deep_copy)
+        .collect();
     Reply::later(async move {
         let mut transaction_states = Vec::with_capacity(ids.len());
         for id in ids {
-            let request = TransactionRequest::Describe { transactional_id: id.to_string() };
+            let request = TransactionRequest::Describe {
+                transactional_id: id.to_string(),
+            };
             let described = match broker.transactions().handle_client_request(request).await {
                 TransactionReply::Describe(described) => described,
                 other => unreachable!("a describe was answered with {other:?}"),

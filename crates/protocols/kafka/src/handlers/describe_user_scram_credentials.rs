@@ -20,17 +20,25 @@ pub(crate) fn handle(
     request: DescribeUserScramCredentialsRequest,
 ) -> Reply {
     let policy = server.broker.guard().policy();
-    let mut users: Vec<Str> = request.users.into_iter().flatten().map(|user| user.name).collect();
+    let mut users: Vec<Str> = request
+        .users
+        .into_iter()
+        .flatten()
+        .map(|user| user.name)
+        .collect();
     if users.is_empty() {
         users.extend(policy.users().keys().map(|name| Str::from(name.as_str())));
     }
 
     let results = users.into_iter().map(|user| {
         let credentials = policy.users().get(user.as_str());
-        let infos = credentials.into_iter().flatten().map(|(hash, credential)| CredentialInfo {
-            mechanism: *hash as i8,
-            iterations: credential.iterations.cast_signed(),
-        });
+        let infos = credentials
+            .into_iter()
+            .flatten()
+            .map(|(hash, credential)| CredentialInfo {
+                mechanism: *hash as i8,
+                iterations: credential.iterations.cast_signed(),
+            });
         let not_found_error =
             || ApiError::new(ErrorCode::ResourceNotFound, "The user has no credential.");
         let (error_code, error_message) =
@@ -43,8 +51,10 @@ pub(crate) fn handle(
         }
     });
 
-    Reply::Now(context.encode_response(&DescribeUserScramCredentialsResponse {
-        results: results.collect(),
-        ..Default::default()
-    }))
+    Reply::Now(
+        context.encode_response(&DescribeUserScramCredentialsResponse {
+            results: results.collect(),
+            ..Default::default()
+        }),
+    )
 }

@@ -42,20 +42,30 @@ pub(crate) fn handle(
     let broker = server.broker.clone();
     let image = broker.image();
     let mut results = Vec::new();
-    let partitions =
-        request.topic_partitions.map(|topics| existing_partitions(&image, topics, &mut results));
+    let partitions = request
+        .topic_partitions
+        .map(|topics| existing_partitions(&image, topics, &mut results));
     if partitions.as_ref().is_some_and(Vec::is_empty) {
         return Reply::Now(context.encode_response(&results_response(results)));
     }
 
     Reply::later(async move {
         match context
-            .execute_one_admin(&broker, ElectLeaders { partitions, election }, ExecutionMode::Apply)
+            .execute_one_admin(
+                &broker,
+                ElectLeaders {
+                    partitions,
+                    election,
+                },
+                ExecutionMode::Apply,
+            )
             .await
         {
             Ok(elected) => {
                 for (topic, partition, outcome) in elected {
-                    let name = image.topic_by_id(topic).map(|topic| Str::from(&*topic.name));
+                    let name = image
+                        .topic_by_id(topic)
+                        .map(|topic| Str::from(&*topic.name));
                     add_result(&mut results, name.unwrap_or_default(), partition, outcome);
                 }
                 context.encode_response(&results_response(results))
@@ -81,8 +91,9 @@ fn existing_partitions(
             match topic.filter(|topic| topic.partition(partition_index).is_some()) {
                 Some(topic) => existing.push((topic.id, partition_index)),
                 None => {
-                    let error =
-                        ControllerError::UnknownTopic { name: requested_topic.topic.to_string() };
+                    let error = ControllerError::UnknownTopic {
+                        name: requested_topic.topic.to_string(),
+                    };
                     add_result(
                         results,
                         requested_topic.topic.deep_copy(),
@@ -110,15 +121,28 @@ fn add_result(
     };
     match results.iter_mut().find(|entry| entry.topic == topic) {
         Some(entry) => entry.partition_result.push(result),
-        None => results.push(ReplicaElectionResult { topic, partition_result: vec![result] }),
+        None => results.push(ReplicaElectionResult {
+            topic,
+            partition_result: vec![result],
+        }),
     }
 }
 
 fn results_response(replica_election_results: Vec<ReplicaElectionResult>) -> ElectLeadersResponse {
-    ElectLeadersResponse { replica_election_results, ..ElectLeadersResponse::default() }
+    ElectLeadersResponse {
+        replica_election_results,
+        ..ElectLeadersResponse::default()
+    }
 }
 
 fn error_response(context: &RequestContext, error: ErrorCode) -> ElectLeadersResponse {
-    let error_code = if context.version >= TOP_LEVEL_ERROR_SINCE { error.number() } else { 0 };
-    ElectLeadersResponse { error_code, ..ElectLeadersResponse::default() }
+    let error_code = if context.version >= TOP_LEVEL_ERROR_SINCE {
+        error.number()
+    } else {
+        0
+    };
+    ElectLeadersResponse {
+        error_code,
+        ..ElectLeadersResponse::default()
+    }
 }

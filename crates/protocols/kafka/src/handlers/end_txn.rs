@@ -38,7 +38,11 @@ pub(crate) fn handle(
         transactional_id: request.transactional_id.to_string(),
         producer,
         commit: request.committed,
-        version: if context.version >= EPOCH_BUMP_SINCE { TRANSACTION_V2 } else { TRANSACTION_V0 },
+        version: if context.version >= EPOCH_BUMP_SINCE {
+            TRANSACTION_V2
+        } else {
+            TRANSACTION_V0
+        },
         // The coordinator fills in these three fields itself.
         starts: Default::default(),
         checked_transaction: None,
@@ -48,7 +52,10 @@ pub(crate) fn handle(
     let broker = server.broker.clone();
     let transactional_id = request.transactional_id.deep_copy();
     Reply::later(async move {
-        let reply = broker.transactions().handle_client_request(end_request).await;
+        let reply = broker
+            .transactions()
+            .handle_client_request(end_request)
+            .await;
         if let TransactionReply::End(Ok(producer)) = reply {
             context.abort_transaction_on_logout(&broker, &transactional_id, producer);
         }

@@ -22,9 +22,13 @@ pub(crate) fn handle(
     context: RequestContext,
     request: EnvelopeRequest,
 ) -> Reply {
-    if let Some(request) = request.request_data.strip_prefix(broker::ADMIN_REQUEST_PREFIX)
-        && let Some(payload) =
-            server.broker.admin_dispatcher().dispatch(context.caller(&server.broker), request)
+    if let Some(request) = request
+        .request_data
+        .strip_prefix(broker::ADMIN_REQUEST_PREFIX)
+        && let Some(payload) = server
+            .broker
+            .admin_dispatcher()
+            .dispatch(context.caller(&server.broker), request)
     {
         return Reply::later(async move {
             context.encode_response(&envelope_response(Some(payload.await)))
@@ -59,9 +63,10 @@ pub(crate) fn handle(
 fn open_replication_stream(server: &ServerState, context: &RequestContext, hello: &[u8]) -> Reply {
     let Some(follower) = server.broker.replicas().replicator.accept_stream(hello) else {
         let error_code = ErrorCode::StaleBrokerEpoch.number();
-        return Reply::Now(
-            context.encode_response(&EnvelopeResponse { error_code, ..Default::default() }),
-        );
+        return Reply::Now(context.encode_response(&EnvelopeResponse {
+            error_code,
+            ..Default::default()
+        }));
     };
     upgrade_connection(context, NodeProtocol::Replication(follower))
 }
@@ -74,6 +79,13 @@ fn upgrade_connection(context: &RequestContext, protocol: NodeProtocol) -> Reply
 /// Wraps the payload of a response. `None` means that this node does not know the message.
 pub(crate) fn envelope_response(payload: Option<Vec<u8>>) -> EnvelopeResponse {
     // `InvalidRequest` would make this node look like one of release 1.0.0.
-    let error = if payload.is_some() { ErrorCode::None } else { ErrorCode::UnsupportedVersion };
-    EnvelopeResponse { error_code: error.number(), response_data: payload.map(Into::into) }
+    let error = if payload.is_some() {
+        ErrorCode::None
+    } else {
+        ErrorCode::UnsupportedVersion
+    };
+    EnvelopeResponse {
+        error_code: error.number(),
+        response_data: payload.map(Into::into),
+    }
 }

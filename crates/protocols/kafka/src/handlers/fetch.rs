@@ -61,7 +61,11 @@ const READ_COMMITTED: i8 = 1;
 
 /// What a consumer with this isolation level sees.
 pub(super) fn parse_isolation_level(level: i8) -> Isolation {
-    if level == READ_COMMITTED { Isolation::Committed } else { Isolation::ClientUncommitted }
+    if level == READ_COMMITTED {
+        Isolation::Committed
+    } else {
+        Isolation::ClientUncommitted
+    }
 }
 
 /// Records the first topics of a request in the activity of its connection, which operators see.
@@ -93,14 +97,19 @@ pub(crate) fn handle(
 
     let params = fetch_params(&broker, context.version, &request);
     let max_wait = Duration::from_millis(request.max_wait_ms.max(0).unsigned_abs().into());
-    let authorizer =
-        context.authorizer.as_deref().filter(|authorizer| !authorizer.guard().is_auth_disabled());
+    let authorizer = context
+        .authorizer
+        .as_deref()
+        .filter(|authorizer| !authorizer.guard().is_auth_disabled());
     let owner = authorizer.map_or("", |authorizer| authorizer.caller.principal());
     let allows_follower_fetch =
         !request.rack_id.is_empty() && broker.config().balance.reads_from_followers;
     let rack = allows_follower_fetch.then(|| Box::from(&*request.rack_id));
 
-    let mut plan = match server.fetch_sessions.plan_fetch(owner, context.version, request, now) {
+    let mut plan = match server
+        .fetch_sessions
+        .plan_fetch(owner, context.version, request, now)
+    {
         Ok(plan) => plan,
         Err(error) => return reject_request(&context, error),
     };
@@ -116,13 +125,22 @@ pub(crate) fn handle(
         && can_respond
         && attempt.load_batches(copy_bytes_max(&broker), DiskWait::Never)
     {
-        return Reply::Now(encode_fetch_response(server, &context, &plan, attempt, params));
+        return Reply::Now(encode_fetch_response(
+            server, &context, &plan, attempt, params,
+        ));
     }
 
     let server = server.clone();
     Reply::later(async move {
-        let delayed_fetch = DelayedFetch { broker, plan: Arc::new(plan), params };
-        match delayed_fetch.complete(attempt, max_wait.min(FETCH_WAIT_MAX)).await {
+        let delayed_fetch = DelayedFetch {
+            broker,
+            plan: Arc::new(plan),
+            params,
+        };
+        match delayed_fetch
+            .complete(attempt, max_wait.min(FETCH_WAIT_MAX))
+            .await
+        {
             Ok(attempt) if !attempt.is_satisfied(params) => {
                 encode_fetch_response(&server, &context, &delayed_fetch.plan, attempt, params)
                     .close_if_isolated(&server.broker)
@@ -138,7 +156,10 @@ pub(crate) fn handle(
 
 /// Responds to the whole request with an error.
 fn reject_request(context: &RequestContext, error: ErrorCode) -> Reply {
-    let response = FetchResponse { error_code: error.number(), ..FetchResponse::default() };
+    let response = FetchResponse {
+        error_code: error.number(),
+        ..FetchResponse::default()
+    };
     Reply::Now(context.encode_response(&response))
 }
 
@@ -168,13 +189,15 @@ fn authorize_partitions(
     isolation: Isolation,
 ) {
     for partitions in plan.partitions.chunk_by_mut(|a, b| a.topic == b.topic) {
-        let Some(first) = partitions.first() else { continue };
+        let Some(first) = partitions.first() else {
+            continue;
+        };
         let TopicKey { name, id } = &first.topic;
         let allowed = match isolation {
             // This isolation level is for a mirror in another cluster, which needs every record. So a filter is not enough.
-            Isolation::Stored => {
-                authorizer.check_topic_or_id(Action::Read, name, *id).map(|()| None)
-            }
+            Isolation::Stored => authorizer
+                .check_topic_or_id(Action::Read, name, *id)
+                .map(|()| None),
             Isolation::Uncommitted | Isolation::ClientUncommitted | Isolation::Committed => {
                 authorizer.check_read_filtered(name, *id)
             }
@@ -317,8 +340,10 @@ fn encode_fetch_response(
             let leaders = new_leaders.get_or_insert_with(|| LeaderHints::new(server));
             let topic = TopicRef::Id(TopicId(requested.topic.id));
             if let Some(leader) = leaders.hint_for(topic, requested.partition, data.error_code) {
-                data.current_leader =
-                    LeaderIdAndEpoch { leader_id: leader.id, leader_epoch: leader.epoch };
+                data.current_leader = LeaderIdAndEpoch {
+                    leader_id: leader.id,
+                    leader_epoch: leader.epoch,
+                };
             }
         }
 
@@ -328,7 +353,10 @@ fn encode_fetch_response(
         }
     }
 
-    let nodes = new_leaders.map(LeaderHints::into_endpoints).unwrap_or_default().into_iter();
+    let nodes = new_leaders
+        .map(LeaderHints::into_endpoints)
+        .unwrap_or_default()
+        .into_iter();
     let response = FetchResponse {
         throttle_time_ms: throttle_time.as_millis().try_into().unwrap_or(i32::MAX),
         session_id: plan.session_id,

@@ -41,13 +41,17 @@ pub(crate) fn handle(
     context: RequestContext,
     request: FindCoordinatorRequest,
 ) -> Reply {
-    let keys =
-        if context.version >= BATCHED_SINCE { request.coordinator_keys } else { vec![request.key] };
+    let keys = if context.version >= BATCHED_SINCE {
+        request.coordinator_keys
+    } else {
+        vec![request.key]
+    };
     let topic = match coordinator_topic(request.key_type, context.version) {
         Ok(topic) => topic,
         Err(api_error) => {
-            let coordinators =
-                keys.into_iter().map(|key| error_coordinator(key, api_error.clone()));
+            let coordinators = keys
+                .into_iter()
+                .map(|key| error_coordinator(key, api_error.clone()));
             return Reply::Now(encode_coordinators(&context, coordinators.collect()));
         }
     };
@@ -56,15 +60,21 @@ pub(crate) fn handle(
     let listener_name = server.listener_name.clone();
     if broker.image().topic(topic).is_some() {
         return Reply::Now(
-            encode_coordinators(&context, find_coordinators(&broker, &listener_name, topic, keys))
-                .close_if_isolated(&broker),
+            encode_coordinators(
+                &context,
+                find_coordinators(&broker, &listener_name, topic, keys),
+            )
+            .close_if_isolated(&broker),
         );
     }
 
     let keys: Vec<Str> = keys.iter().map(Str::deep_copy).collect();
     Reply::later(async move {
         ensure_internal_topic(&broker, topic).await;
-        encode_coordinators(&context, find_coordinators(&broker, &listener_name, topic, keys))
+        encode_coordinators(
+            &context,
+            find_coordinators(&broker, &listener_name, topic, keys),
+        )
     })
 }
 
@@ -84,8 +94,12 @@ fn coordinator_topic(key_type: i8, version: i16) -> Result<&'static str, ApiErro
         GROUP => Ok(OFFSETS_TOPIC),
         TRANSACTION => Ok(TRANSACTION_STATE_TOPIC),
         SHARE if version >= SHARE_GROUPS_SINCE => Ok(SHARE_STATE_TOPIC),
-        SHARE => Err(ApiError::invalid_request("Share groups are known from version 6.")),
-        other => Err(ApiError::invalid_request(format!("Unknown coordinator type {other}."))),
+        SHARE => Err(ApiError::invalid_request(
+            "Share groups are known from version 6.",
+        )),
+        other => Err(ApiError::invalid_request(format!(
+            "Unknown coordinator type {other}."
+        ))),
     }
 }
 
@@ -124,7 +138,10 @@ fn find_coordinators(
             },
             None => {
                 let message = "The coordinator is not available.";
-                error_coordinator(key, ApiError::new(ErrorCode::CoordinatorNotAvailable, message))
+                error_coordinator(
+                    key,
+                    ApiError::new(ErrorCode::CoordinatorNotAvailable, message),
+                )
             }
         }
     };

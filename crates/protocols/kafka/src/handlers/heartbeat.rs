@@ -30,7 +30,11 @@ pub(crate) fn handle(
     let group_id = request.group_id.deep_copy();
     let member_id = request.member_id.deep_copy();
     Reply::later(async move {
-        let error = match broker.groups().request(GroupRequest::Heartbeat(heartbeat)).await {
+        let error = match broker
+            .groups()
+            .request(GroupRequest::Heartbeat(heartbeat))
+            .await
+        {
             GroupReply::Heartbeat(outcome) => outcome.error_code(),
             other => unreachable!("a heartbeat was answered with {other:?}"),
         };

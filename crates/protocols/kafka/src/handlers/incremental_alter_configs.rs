@@ -36,7 +36,10 @@ pub(crate) fn handle(
     context: RequestContext,
     request: IncrementalAlterConfigsRequest,
 ) -> Reply {
-    let resource_keys = request.resources.iter().map(|r| (r.resource_type, &r.resource_name));
+    let resource_keys = request
+        .resources
+        .iter()
+        .map(|r| (r.resource_type, &r.resource_name));
     let duplicates = duplicate_resources(resource_keys);
     let mut alterations = ConfigAlterations::default();
     for resource in &request.resources {
@@ -46,17 +49,28 @@ pub(crate) fn handle(
         } else {
             to_alter_request(&server.broker, resource)
         };
-        alterations.add(resource.resource_type, &resource.resource_name, alter_request);
+        alterations.add(
+            resource.resource_type,
+            &resource.resource_name,
+            alter_request,
+        );
     }
 
     let broker = server.broker.clone();
     let mode = ExecutionMode::from_dry_run_flag(request.validate_only);
     Reply::later(async move {
         let outcomes = alterations.apply(&broker, &context, mode).await;
-        let responses = outcomes.into_iter().map(|(resource_type, resource_name, outcome)| {
-            let (error_code, error_message) = ApiError::response_fields(outcome);
-            AlterConfigsResourceResponse { error_code, error_message, resource_type, resource_name }
-        });
+        let responses = outcomes
+            .into_iter()
+            .map(|(resource_type, resource_name, outcome)| {
+                let (error_code, error_message) = ApiError::response_fields(outcome);
+                AlterConfigsResourceResponse {
+                    error_code,
+                    error_message,
+                    resource_type,
+                    resource_name,
+                }
+            });
         context.encode_response(&IncrementalAlterConfigsResponse {
             responses: responses.collect(),
             ..IncrementalAlterConfigsResponse::default()
@@ -71,19 +85,35 @@ fn to_alter_request(
 ) -> Result<AlterConfigRequest, ApiError> {
     let has_value =
         |config: &AlterableConfig| config.config_operation == DELETE || config.value.is_some();
-    check_config_keys(resource.configs.iter().map(|config| (&config.name, has_value(config))))?;
+    check_config_keys(
+        resource
+            .configs
+            .iter()
+            .map(|config| (&config.name, has_value(config))),
+    )?;
     let target = parse_config_resource(broker, resource.resource_type, &resource.resource_name)?;
     let mut edits = Vec::with_capacity(resource.configs.len());
     for config in &resource.configs {
-        let value = config.value.as_ref().map(Str::to_string).unwrap_or_default();
+        let value = config
+            .value
+            .as_ref()
+            .map(Str::to_string)
+            .unwrap_or_default();
         let edit = match config.config_operation {
             SET => RequestedEdit::Set(value),
             DELETE => RequestedEdit::Delete,
             APPEND => RequestedEdit::Append(value),
             SUBTRACT => RequestedEdit::Subtract(value),
-            other => return Err(ApiError::invalid_request(format!("Unknown operation {other}"))),
+            other => {
+                return Err(ApiError::invalid_request(format!(
+                    "Unknown operation {other}"
+                )));
+            }
         };
         edits.push((config.name.to_string(), edit));
     }
-    Ok(AlterConfigRequest { resource: target, change: RequestedChange::Incremental(edits) })
+    Ok(AlterConfigRequest {
+        resource: target,
+        change: RequestedChange::Incremental(edits),
+    })
 }

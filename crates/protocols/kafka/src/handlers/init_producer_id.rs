@@ -37,8 +37,10 @@ pub(crate) fn handle(
     if let Some(init) = to_coordinator_request(&request) {
         return Reply::later(async move {
             let id = init.transactional_id.clone();
-            let reply =
-                broker.transactions().handle_client_request(TransactionRequest::Init(init)).await;
+            let reply = broker
+                .transactions()
+                .handle_client_request(TransactionRequest::Init(init))
+                .await;
             if let TransactionReply::Init(Ok(producer)) = reply {
                 context.abort_transaction_on_logout(&broker, &id, producer);
             }
@@ -98,7 +100,11 @@ fn validate_request(request: &InitProducerIdRequest) -> Result<(), ErrorCode> {
     }
     let has_id = request.producer_id != i64::from(NONE);
     let has_epoch = request.producer_epoch != NONE;
-    if has_id == has_epoch { Ok(()) } else { Err(ErrorCode::InvalidRequest) }
+    if has_id == has_epoch {
+        Ok(())
+    } else {
+        Err(ErrorCode::InvalidRequest)
+    }
 }
 
 fn error_response(error: ErrorCode) -> InitProducerIdResponse {

@@ -48,7 +48,11 @@ pub(crate) fn handle(
     let broker = server.broker.clone();
     let group = join_request.group_id.clone();
     Reply::later(async move {
-        let response = match broker.groups().request(GroupRequest::Join(join_request)).await {
+        let response = match broker
+            .groups()
+            .request(GroupRequest::Join(join_request))
+            .await
+        {
             GroupReply::Join(Ok(joined)) => {
                 context.leave_group_on_logout(&broker, &group, &joined.member_id);
                 success_response(context.version, &joined)

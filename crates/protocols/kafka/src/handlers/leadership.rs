@@ -45,7 +45,10 @@ impl Leadership {
             Some(_) => ErrorCode::None,
             None => ErrorCode::LeaderNotAvailable,
         };
-        let offline = partition.replicas.iter().filter(|replica| !is_healthy(**replica));
+        let offline = partition
+            .replicas
+            .iter()
+            .filter(|replica| !is_healthy(**replica));
         Leadership {
             error_code: error.number(),
             leader_id: leader.map_or(brokers::NO_BROKER_ID, |leader| leader.0),

@@ -35,37 +35,55 @@ pub(crate) fn handle(
         });
         members.collect()
     } else {
-        vec![LeavingMember { member_id: request.member_id.to_string(), instance_id: None }]
+        vec![LeavingMember {
+            member_id: request.member_id.to_string(),
+            instance_id: None,
+        }]
     };
 
     let requested_members = members.clone();
-    let leave_request = LeaveRequest { group_id: request.group_id.to_string(), members };
+    let leave_request = LeaveRequest {
+        group_id: request.group_id.to_string(),
+        members,
+    };
     let broker = server.broker.clone();
     let group = leave_request.group_id.clone();
     Reply::later(async move {
-        let (mut error, results) =
-            match broker.groups().request(GroupRequest::Leave(leave_request)).await {
-                GroupReply::Leave(Ok(results)) => (ErrorCode::None, results),
-                GroupReply::Leave(Err(GroupError::UnknownMemberId)) => {
-                    // If the group does not exist, each member gets that error.
-                    (
-                        ErrorCode::None,
-                        requested_members.into_iter().map(unknown_member_result).collect(),
-                    )
-                }
-                GroupReply::Leave(Err(error)) => (error.error_code(), Vec::new()),
-                other => unreachable!("a leave was answered with {other:?}"),
-            };
+        let (mut error, results) = match broker
+            .groups()
+            .request(GroupRequest::Leave(leave_request))
+            .await
+        {
+            GroupReply::Leave(Ok(results)) => (ErrorCode::None, results),
+            GroupReply::Leave(Err(GroupError::UnknownMemberId)) => {
+                // If the group does not exist, each member gets that error.
+                (
+                    ErrorCode::None,
+                    requested_members
+                        .into_iter()
+                        .map(unknown_member_result)
+                        .collect(),
+                )
+            }
+            GroupReply::Leave(Err(error)) => (error.error_code(), Vec::new()),
+            other => unreachable!("a leave was answered with {other:?}"),
+        };
 
         for member in results.iter().filter(|member| member.error.is_none()) {
             context.cancel_leave_on_logout(&broker, &group, &member.member_id);
         }
 
         if context.version < BATCHED_SINCE && error == ErrorCode::None {
-            error = results.first().map_or(ErrorCode::None, |member| member.error.error_code());
+            error = results
+                .first()
+                .map_or(ErrorCode::None, |member| member.error.error_code());
         }
 
-        let response_members = if context.version >= BATCHED_SINCE { results } else { Vec::new() };
+        let response_members = if context.version >= BATCHED_SINCE {
+            results
+        } else {
+            Vec::new()
+        };
         let members = response_members.iter().map(|member| MemberResponse {
             member_id: to_wire_str(&member.member_id),
             group_instance_id: member.instance_id.as_deref().map(to_wire_str),

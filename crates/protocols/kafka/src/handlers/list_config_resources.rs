@@ -24,10 +24,16 @@ pub(crate) fn handle(
     context: RequestContext,
     request: ListConfigResourcesRequest,
 ) -> Reply {
-    let requested_types =
-        if context.version == 0 { vec![CLIENT_METRICS] } else { request.resource_types };
+    let requested_types = if context.version == 0 {
+        vec![CLIENT_METRICS]
+    } else {
+        request.resource_types
+    };
     let mut response = ListConfigResourcesResponse::default();
-    if !requested_types.iter().all(|resource_type| RESOURCE_TYPES.contains(resource_type)) {
+    if !requested_types
+        .iter()
+        .all(|resource_type| RESOURCE_TYPES.contains(resource_type))
+    {
         response.error_code = ErrorCode::UnsupportedVersion.number();
         return Reply::Now(context.encode_response(&response));
     }
@@ -38,15 +44,18 @@ pub(crate) fn handle(
         .filter(|candidate| requested_types.is_empty() || requested_types.contains(candidate))
     {
         let mut add = |name: &str| {
-            response
-                .config_resources
-                .push(ConfigResource { resource_name: name.into(), resource_type });
+            response.config_resources.push(ConfigResource {
+                resource_name: name.into(),
+                resource_type,
+            });
         };
         match resource_type {
             GROUP => image.configured_groups().for_each(add),
             TOPIC => image.topic_names().for_each(add),
             BROKER | BROKER_LOGGER => {
-                image.brokers().for_each(|broker| add(&broker.id.to_string()));
+                image
+                    .brokers()
+                    .for_each(|broker| add(&broker.id.to_string()));
             }
             _ => {}
         }

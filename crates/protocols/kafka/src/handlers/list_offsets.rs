@@ -77,9 +77,10 @@ pub(crate) fn handle(
             });
             partitions.push(partition_response(index, result, context.version));
         }
-        response
-            .topics
-            .push(ListOffsetsTopicResponse { name: requested_topic.name.clone(), partitions });
+        response.topics.push(ListOffsetsTopicResponse {
+            name: requested_topic.name.clone(),
+            partitions,
+        });
     }
 
     if remote_lookups.is_empty() {
@@ -94,15 +95,19 @@ pub(crate) fn handle(
     let replicas = server.broker.replicas().clone();
     let timeout_ms = u64::try_from(request.timeout_ms).ok().filter(|ms| *ms > 0);
     Reply::later(async move {
-        let remote_lookups =
-            Vec::from_iter(
-                remote_lookups.into_iter().map(|(position, partition, offset_spec)| {
-                    let replicas = replicas.clone();
-                    async move {
-                        (position, replicas.find_offset(&partition, offset_spec, isolation).await)
-                    }
-                }),
-            );
+        let remote_lookups = Vec::from_iter(remote_lookups.into_iter().map(
+            |(position, partition, offset_spec)| {
+                let replicas = replicas.clone();
+                async move {
+                    (
+                        position,
+                        replicas
+                            .find_offset(&partition, offset_spec, isolation)
+                            .await,
+                    )
+                }
+            },
+        ));
         let mut remote_lookups =
             futures_util::stream::iter(remote_lookups).buffer_unordered(CONCURRENT_REMOTE_LOOKUPS);
         let complete_lookups = async {
@@ -147,7 +152,11 @@ fn parse_timestamp(timestamp: i64, version: i16) -> Result<OffsetSpec, ErrorCode
         time if time >= 0 => (OffsetSpec::Time(Timestamp(time)), 1),
         _ => return Err(ErrorCode::UnsupportedVersion),
     };
-    if version >= first_version { Ok(offset_spec) } else { Err(ErrorCode::UnsupportedVersion) }
+    if version >= first_version {
+        Ok(offset_spec)
+    } else {
+        Err(ErrorCode::UnsupportedVersion)
+    }
 }
 
 /// The requested partition, if this node leads it and the client's leader epoch is current.
@@ -167,8 +176,10 @@ fn partition_response(
     result: Result<TimedOffset, ErrorCode>,
     version: i16,
 ) -> ListOffsetsPartitionResponse {
-    let empty =
-        ListOffsetsPartitionResponse { partition_index, ..ListOffsetsPartitionResponse::default() };
+    let empty = ListOffsetsPartitionResponse {
+        partition_index,
+        ..ListOffsetsPartitionResponse::default()
+    };
     match result {
         Ok(result) => ListOffsetsPartitionResponse {
             timestamp: result.timestamp.map_or(-1, |time| time.0),
@@ -192,7 +203,10 @@ fn duplicate_partitions(topics: &[ListOffsetsTopic]) -> HashSet<(&Str, i32)> {
     topics
         .iter()
         .flat_map(|topic| {
-            topic.partitions.iter().map(|partition| (&topic.name, partition.partition_index))
+            topic
+                .partitions
+                .iter()
+                .map(|partition| (&topic.name, partition.partition_index))
         })
         .filter(|topic_partition| !seen.insert(*topic_partition))
         .collect()

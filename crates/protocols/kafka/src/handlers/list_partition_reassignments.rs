@@ -34,8 +34,10 @@ pub(crate) fn handle(
             .collect(),
     };
     Reply::Now(
-        context
-            .encode_response(&ListPartitionReassignmentsResponse { topics, ..Default::default() }),
+        context.encode_response(&ListPartitionReassignmentsResponse {
+            topics,
+            ..Default::default()
+        }),
     )
 }
 
@@ -64,6 +66,8 @@ fn ongoing_reassignments<'a>(
         })
     };
     let partitions: Vec<_> = partition_indexes.filter_map(ongoing).collect();
-    (!partitions.is_empty())
-        .then(|| OngoingTopicReassignment { name: (&*topic.name).into(), partitions })
+    (!partitions.is_empty()).then(|| OngoingTopicReassignment {
+        name: (&*topic.name).into(),
+        partitions,
+    })
 }

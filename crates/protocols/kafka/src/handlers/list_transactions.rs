@@ -25,8 +25,14 @@ pub(crate) fn handle(
     context: RequestContext,
     request: ListTransactionsRequest,
 ) -> Reply {
-    let pattern = request.transactional_id_pattern.as_deref().filter(|text| !text.is_empty());
-    let pattern = match pattern.map(|text| Regex::new(&format!("^(?:{text})$"))).transpose() {
+    let pattern = request
+        .transactional_id_pattern
+        .as_deref()
+        .filter(|text| !text.is_empty());
+    let pattern = match pattern
+        .map(|text| Regex::new(&format!("^(?:{text})$")))
+        .transpose()
+    {
         Ok(pattern) => pattern,
         Err(_) => {
             return Reply::Now(context.encode_response(&ListTransactionsResponse {
@@ -37,8 +43,17 @@ pub(crate) fn handle(
     };
 
     let filter = ListRequest {
-        states: request.state_filters.iter().map(|state| state.to_string()).collect(),
-        producer_ids: request.producer_id_filters.iter().copied().map(ProducerId).collect(),
+        states: request
+            .state_filters
+            .iter()
+            .map(|state| state.to_string())
+            .collect(),
+        producer_ids: request
+            .producer_id_filters
+            .iter()
+            .copied()
+            .map(ProducerId)
+            .collect(),
         duration_ms: request.duration_filter,
         pattern: pattern.map(|pattern| IdPattern(Arc::new(move |id| pattern.is_match(id)))),
     };
@@ -48,11 +63,14 @@ pub(crate) fn handle(
         let listed = transactions.list(&filter).await;
         let error_code = listed.error_code().number();
         let listed = listed.unwrap_or_default();
-        let states = listed.transactions.iter().map(|transaction| TransactionState {
-            transactional_id: Str::from(&*transaction.transactional_id),
-            producer_id: transaction.producer_id.0,
-            transaction_state: Str::from_static(transaction.state.as_str()),
-        });
+        let states = listed
+            .transactions
+            .iter()
+            .map(|transaction| TransactionState {
+                transactional_id: Str::from(&*transaction.transactional_id),
+                producer_id: transaction.producer_id.0,
+                transaction_state: Str::from_static(transaction.state.as_str()),
+            });
         context.encode_response(&ListTransactionsResponse {
             error_code,
             unknown_state_filters: listed.unknown_states.iter().map(Str::from).collect(),

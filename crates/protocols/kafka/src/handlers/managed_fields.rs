@@ -73,7 +73,11 @@ pub(super) fn partitions_by_topic(
     assignment: &AssignmentUnits,
 ) -> impl Iterator<Item = (Uuid, Str, Vec<i32>)> {
     partitions_by_topic_id(assignment).filter_map(|(id, partitions)| {
-        Some((id, to_wire_str(&image.topic_by_id(TopicId(id))?.name), partitions))
+        Some((
+            id,
+            to_wire_str(&image.topic_by_id(TopicId(id))?.name),
+            partitions,
+        ))
     })
 }
 
@@ -101,14 +105,20 @@ pub(super) fn describe_groups(
     ids: &[Str],
 ) -> impl Future<Output = Vec<(Str, Result<ManagedGroupDescription, DetailedGroupError>)>> + use<> {
     let mut seen = HashSet::new();
-    let ids: Vec<Str> =
-        ids.iter().filter(|id| seen.insert(id.as_str())).map(Str::deep_copy).collect();
+    let ids: Vec<Str> = ids
+        .iter()
+        .filter(|id| seen.insert(id.as_str()))
+        .map(Str::deep_copy)
+        .collect();
     let groups = broker.groups().clone();
     async move {
         let mut described = Vec::with_capacity(ids.len());
         for id in ids {
             match groups
-                .request(GroupRequest::DescribeManaged { group_id: id.to_string(), kind })
+                .request(GroupRequest::DescribeManaged {
+                    group_id: id.to_string(),
+                    kind,
+                })
                 .await
             {
                 GroupReply::DescribeManaged(outcome) => described.push((id, outcome)),

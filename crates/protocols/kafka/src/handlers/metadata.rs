@@ -74,8 +74,11 @@ pub(crate) fn handle(
         Err(response) => return Reply::Now(context.encode_response(&response)),
     };
     let image = broker.image();
-    let to_create =
-        if can_auto_create { topics_to_auto_create(&image, &requested) } else { Vec::new() };
+    let to_create = if can_auto_create {
+        topics_to_auto_create(&image, &requested)
+    } else {
+        Vec::new()
+    };
     if to_create.is_empty() {
         return Reply::Now(encode_metadata(
             &context,
@@ -130,8 +133,10 @@ fn parse_requested_topics(
     // Remove duplicates, and keep the order of the first occurrences.
     if identifiers.len() > 1 {
         let mut seen = HashSet::with_capacity(identifiers.len());
-        let is_first_occurrence: Vec<bool> =
-            identifiers.iter().map(|identifier| seen.insert(identifier)).collect();
+        let is_first_occurrence: Vec<bool> = identifiers
+            .iter()
+            .map(|identifier| seen.insert(identifier))
+            .collect();
         let mut is_first_occurrence = is_first_occurrence.into_iter();
         identifiers.retain(|_| is_first_occurrence.next().unwrap_or(true));
     }
@@ -147,7 +152,11 @@ fn invalid_request_response(topics: Vec<MetadataRequestTopic>) -> MetadataRespon
         topic_id: topic.topic_id,
         ..MetadataResponseTopic::default()
     });
-    MetadataResponse { topics: topics.collect(), error_code, ..MetadataResponse::default() }
+    MetadataResponse {
+        topics: topics.collect(),
+        error_code,
+        ..MetadataResponse::default()
+    }
 }
 
 impl RequestedTopics {
@@ -168,11 +177,15 @@ impl RequestedTopics {
 
 /// The valid topic names in the request that do not exist yet, up to the limit for one request's auto-creation.
 fn topics_to_auto_create(image: &Image, requested: &RequestedTopics) -> Vec<String> {
-    let RequestedTopics::Listed(identifiers) = requested else { return Vec::new() };
-    let names = identifiers.iter().filter_map(|identifier| match identifier {
-        TopicIdentifier::Name(name) => Some(name),
-        TopicIdentifier::Id(_) => None,
-    });
+    let RequestedTopics::Listed(identifiers) = requested else {
+        return Vec::new();
+    };
+    let names = identifiers
+        .iter()
+        .filter_map(|identifier| match identifier {
+            TopicIdentifier::Name(name) => Some(name),
+            TopicIdentifier::Id(_) => None,
+        });
     names
         .filter(|name| image.topic(name).is_none() && check_topic_name(name).is_ok())
         .take(AUTO_CREATE_TOPICS_MAX)
@@ -183,7 +196,10 @@ fn topics_to_auto_create(image: &Image, requested: &RequestedTopics) -> Vec<Stri
 /// Auto-creates topics. Returns the errors of those that could not be created.
 async fn auto_create_topics(broker: &Broker, names: Vec<String>) -> CreationErrors {
     let mut errors = CreationErrors::new();
-    for (name, result) in names.iter().zip(broker.replicas().auto_create_all(&names).await) {
+    for (name, result) in names
+        .iter()
+        .zip(broker.replicas().auto_create_all(&names).await)
+    {
         record_creation_error(&mut errors, name, result.error_code());
     }
     errors
@@ -219,9 +235,10 @@ fn encode_metadata(
     let image = corrected.as_ref().unwrap_or(image);
 
     let topics = match requested {
-        RequestedTopics::All => {
-            image.topics().map(|topic| describe_topic(broker, image, topic, options)).collect()
-        }
+        RequestedTopics::All => image
+            .topics()
+            .map(|topic| describe_topic(broker, image, topic, options))
+            .collect(),
         RequestedTopics::Listed(identifiers) => identifiers
             .iter()
             .map(|identifier| {
@@ -229,14 +246,14 @@ fn encode_metadata(
             })
             .collect(),
     };
-    let brokers = brokers::advertised(image, &server.listener_name).into_iter().map(|node| {
-        MetadataResponseBroker {
+    let brokers = brokers::advertised(image, &server.listener_name)
+        .into_iter()
+        .map(|node| MetadataResponseBroker {
             node_id: node.id,
             host: node.host,
             port: node.port,
             rack: node.rack,
-        }
-    });
+        });
     context.encode_response(&MetadataResponse {
         brokers: brokers.collect(),
         cluster_id: Some(Str::from(image.cluster_id())),
@@ -266,9 +283,12 @@ fn describe_requested_topic(
             };
             (image.topic(name), error, Some(name.clone()), Uuid::nil())
         }
-        TopicIdentifier::Id(id) => {
-            (image.topic_by_id(TopicId(*id)), ErrorCode::UnknownTopicId, None, *id)
-        }
+        TopicIdentifier::Id(id) => (
+            image.topic_by_id(TopicId(*id)),
+            ErrorCode::UnknownTopicId,
+            None,
+            *id,
+        ),
     };
     match existing {
         Some(topic) => describe_topic(broker, image, topic, options),

@@ -24,7 +24,11 @@ pub(super) struct Leader {
 
 impl<'a> LeaderHints<'a> {
     pub(super) fn new(server: &'a ServerState) -> LeaderHints<'a> {
-        LeaderHints { server, image: server.broker.image(), endpoints: Vec::new() }
+        LeaderHints {
+            server,
+            image: server.broker.image(),
+            endpoints: Vec::new(),
+        }
     }
 
     /// The current leader to name in the response for a partition that has failed with `error_code` (KIP-951). Remembers that leader's endpoint for the response, too.
@@ -48,7 +52,9 @@ impl<'a> LeaderHints<'a> {
             TopicRef::Id(id) => self.image.topic_by_id(id),
         };
         let partition = topic?.partition(partition)?;
-        let leader = partition.leader.filter(|leader| *leader != self.server.broker.node_id())?;
+        let leader = partition
+            .leader
+            .filter(|leader| *leader != self.server.broker.node_id())?;
         if !self.endpoints.iter().any(|node| node.id == leader.0) {
             self.endpoints.push(brokers::find_alive(
                 &self.image,
@@ -56,7 +62,10 @@ impl<'a> LeaderHints<'a> {
                 leader,
             )?);
         }
-        Some(Leader { id: leader.0, epoch: partition.leader_epoch.0 })
+        Some(Leader {
+            id: leader.0,
+            epoch: partition.leader_epoch.0,
+        })
     }
 
     /// The addresses of the leaders that were named.

@@ -95,9 +95,15 @@ impl CommitResponseBuilder {
         request_error: Option<ErrorCode>,
     ) -> Option<CommitTopic> {
         let (topic, unknown_topic_error) = if uses_topic_ids {
-            (image.topic_by_id(TopicId(requested.topic_id)), ErrorCode::UnknownTopicId)
+            (
+                image.topic_by_id(TopicId(requested.topic_id)),
+                ErrorCode::UnknownTopicId,
+            )
         } else {
-            (image.topic(&requested.name), ErrorCode::UnknownTopicOrPartition)
+            (
+                image.topic(&requested.name),
+                ErrorCode::UnknownTopicOrPartition,
+            )
         };
         let topic: Option<&TopicImage> = topic.map(|topic| &**topic);
 
@@ -114,7 +120,8 @@ impl CommitResponseBuilder {
                 Some(_) => None,
             };
             if error.is_none() {
-                self.pending_positions.push((self.topics.len(), partitions.len()));
+                self.pending_positions
+                    .push((self.topics.len(), partitions.len()));
                 to_commit.push(to_commit_partition(partition));
             }
 
@@ -164,7 +171,10 @@ impl CommitResponseBuilder {
     }
 
     pub(super) fn into_response(self) -> OffsetCommitResponse {
-        OffsetCommitResponse { topics: self.topics, ..OffsetCommitResponse::default() }
+        OffsetCommitResponse {
+            topics: self.topics,
+            ..OffsetCommitResponse::default()
+        }
     }
 }
 
@@ -173,6 +183,10 @@ fn to_commit_partition(partition: &OffsetCommitRequestPartition) -> CommitPartit
         partition: partition.partition_index,
         offset: Offset(partition.committed_offset),
         leader_epoch: LeaderEpoch(partition.committed_leader_epoch.max(LeaderEpoch::NONE.0)),
-        metadata: partition.committed_metadata.as_deref().unwrap_or_default().to_owned(),
+        metadata: partition
+            .committed_metadata
+            .as_deref()
+            .unwrap_or_default()
+            .to_owned(),
     }
 }

@@ -25,14 +25,26 @@ pub(crate) fn handle(
     request: OffsetDeleteRequest,
 ) -> Reply {
     let image = server.broker.image();
-    let topics =
-        request.topics.iter().filter_map(|topic| existing_partitions(&image, topic)).collect();
-    let delete_request = DeleteOffsets { group_id: request.group_id.to_string(), topics };
-    let unknown_partitions =
-        request.topics.iter().map(|topic| missing_partitions(&image, topic)).collect();
+    let topics = request
+        .topics
+        .iter()
+        .filter_map(|topic| existing_partitions(&image, topic))
+        .collect();
+    let delete_request = DeleteOffsets {
+        group_id: request.group_id.to_string(),
+        topics,
+    };
+    let unknown_partitions = request
+        .topics
+        .iter()
+        .map(|topic| missing_partitions(&image, topic))
+        .collect();
     let groups = server.broker.groups().clone();
     Reply::later(async move {
-        let response = match groups.request(GroupRequest::DeleteOffsets(delete_request)).await {
+        let response = match groups
+            .request(GroupRequest::DeleteOffsets(delete_request))
+            .await
+        {
             GroupReply::DeleteOffsets(Ok(results)) => OffsetDeleteResponse {
                 topics: merge_results(unknown_partitions, results),
                 ..OffsetDeleteResponse::default()
@@ -53,8 +65,13 @@ fn existing_partitions(
     requested: &OffsetDeleteRequestTopic,
 ) -> Option<TopicPartitions> {
     let topic = image.topic(&requested.name)?;
-    let indexes = requested.partitions.iter().map(|partition| partition.partition_index);
-    let partitions: Vec<i32> = indexes.filter(|index| topic.partition(*index).is_some()).collect();
+    let indexes = requested
+        .partitions
+        .iter()
+        .map(|partition| partition.partition_index);
+    let partitions: Vec<i32> = indexes
+        .filter(|index| topic.partition(*index).is_some())
+        .collect();
     let topic_id = Some(*topic.id.0.as_bytes());
     (!partitions.is_empty()).then(|| TopicPartitions {
         topic: topic.name.to_string(),
@@ -70,7 +87,10 @@ fn missing_partitions(
 ) -> OffsetDeleteResponseTopic {
     let topic = image.topic(&requested.name);
     let exists = |index: i32| topic.is_some_and(|topic| topic.partition(index).is_some());
-    let indexes = requested.partitions.iter().map(|partition| partition.partition_index);
+    let indexes = requested
+        .partitions
+        .iter()
+        .map(|partition| partition.partition_index);
     OffsetDeleteResponseTopic {
         name: requested.name.deep_copy(),
         partitions: indexes
@@ -91,12 +111,17 @@ fn merge_results(
     let mut results = results.into_iter().peekable();
     for topic in &mut topics {
         while let Some(result) = results.next_if(|result| topic.name == result.topic) {
-            topic.partitions.extend(result.partitions.iter().map(|partition| {
-                OffsetDeleteResponsePartition {
-                    partition_index: partition.partition,
-                    error_code: partition.error.error_code().number(),
-                }
-            }));
+            topic
+                .partitions
+                .extend(
+                    result
+                        .partitions
+                        .iter()
+                        .map(|partition| OffsetDeleteResponsePartition {
+                            partition_index: partition.partition,
+                            error_code: partition.error.error_code().number(),
+                        }),
+                );
         }
     }
     topics

@@ -66,7 +66,11 @@ pub(crate) fn handle(
     Reply::later(async move {
         let mut results = Vec::with_capacity(pending_fetches.len());
         for pending_fetch in pending_fetches {
-            results.push(pending_fetch.fetch_offsets(&groups, &image, uses_topic_ids).await);
+            results.push(
+                pending_fetch
+                    .fetch_offsets(&groups, &image, uses_topic_ids)
+                    .await,
+            );
         }
 
         if context.version >= BATCHED_SINCE {
@@ -154,8 +158,17 @@ impl PendingGroupFetch {
 
         let member_id = group.member_id.as_deref().unwrap_or_default();
         let member = (group.member_epoch >= 0).then(|| (member_id.to_owned(), group.member_epoch));
-        let fetch = FetchOffsets { group_id, member, topics: to_fetch, require_stable };
-        PendingGroupFetch { request: fetch, topics, pending_topics }
+        let fetch = FetchOffsets {
+            group_id,
+            member,
+            topics: to_fetch,
+            require_stable,
+        };
+        PendingGroupFetch {
+            request: fetch,
+            topics,
+            pending_topics,
+        }
     }
 
     /// Fetches the offsets from the group's coordinator, and completes the group's response with them.
@@ -168,7 +181,10 @@ impl PendingGroupFetch {
         let group_id = Str::from(&self.request.group_id);
         let is_all_topics = self.request.topics.is_none();
         let mut topics = self.topics;
-        let fetched = match groups.request(GroupRequest::FetchOffsets(self.request)).await {
+        let fetched = match groups
+            .request(GroupRequest::FetchOffsets(self.request))
+            .await
+        {
             GroupReply::FetchOffsets(Ok(fetched)) => fetched,
             GroupReply::FetchOffsets(Err(error)) => {
                 return OffsetFetchResponseGroup {
@@ -188,12 +204,19 @@ impl PendingGroupFetch {
         } else {
             for (index, fetched_topic) in self.pending_topics.iter().zip(&fetched) {
                 if let Some(topic) = topics.get_mut(*index) {
-                    topic.partitions =
-                        fetched_topic.partitions.iter().map(to_response_partition).collect();
+                    topic.partitions = fetched_topic
+                        .partitions
+                        .iter()
+                        .map(to_response_partition)
+                        .collect();
                 }
             }
         }
-        OffsetFetchResponseGroup { group_id, topics, ..OffsetFetchResponseGroup::default() }
+        OffsetFetchResponseGroup {
+            group_id,
+            topics,
+            ..OffsetFetchResponseGroup::default()
+        }
     }
 }
 
@@ -213,7 +236,11 @@ fn to_response_topic(
     Some(OffsetFetchResponseTopics {
         name: Str::from(&fetched.topic),
         topic_id: current_id.unwrap_or_default(),
-        partitions: fetched.partitions.iter().map(to_response_partition).collect(),
+        partitions: fetched
+            .partitions
+            .iter()
+            .map(to_response_partition)
+            .collect(),
     })
 }
 
@@ -224,15 +251,18 @@ fn to_response_partition(fetched: &FetchedPartition) -> OffsetFetchResponseParti
             no_offset_response(fetched.partition, ErrorCode::UnstableOffsetCommit)
         }
         None => no_offset_response(fetched.partition, ErrorCode::None),
-        Some(CommittedOffset { offset, leader_epoch, metadata, .. }) => {
-            OffsetFetchResponsePartitions {
-                partition_index: fetched.partition,
-                committed_offset: offset.0,
-                committed_leader_epoch: leader_epoch.0,
-                metadata: Some(Str::from(&**metadata)),
-                ..OffsetFetchResponsePartitions::default()
-            }
-        }
+        Some(CommittedOffset {
+            offset,
+            leader_epoch,
+            metadata,
+            ..
+        }) => OffsetFetchResponsePartitions {
+            partition_index: fetched.partition,
+            committed_offset: offset.0,
+            committed_leader_epoch: leader_epoch.0,
+            metadata: Some(Str::from(&**metadata)),
+            ..OffsetFetchResponsePartitions::default()
+        },
     }
 }
 
@@ -257,20 +287,27 @@ fn to_single_group_response(group: OffsetFetchResponseGroup) -> OffsetFetchRespo
         ErrorCode::CoordinatorNotAvailable => ErrorCode::NotCoordinator.number(),
         error => error.number(),
     };
-    let topics = group.topics.into_iter().map(|topic| OffsetFetchResponseTopic {
-        name: topic.name,
-        partitions: topic
-            .partitions
-            .into_iter()
-            .map(|partition| OffsetFetchResponsePartition {
-                partition_index: partition.partition_index,
-                committed_offset: partition.committed_offset,
-                committed_leader_epoch: partition.committed_leader_epoch,
-                metadata: partition.metadata,
-                error_code: if has_group_error { partition_error } else { partition.error_code },
-            })
-            .collect(),
-    });
+    let topics = group
+        .topics
+        .into_iter()
+        .map(|topic| OffsetFetchResponseTopic {
+            name: topic.name,
+            partitions: topic
+                .partitions
+                .into_iter()
+                .map(|partition| OffsetFetchResponsePartition {
+                    partition_index: partition.partition_index,
+                    committed_offset: partition.committed_offset,
+                    committed_leader_epoch: partition.committed_leader_epoch,
+                    metadata: partition.metadata,
+                    error_code: if has_group_error {
+                        partition_error
+                    } else {
+                        partition.error_code
+                    },
+                })
+                .collect(),
+        });
 
     OffsetFetchResponse {
         topics: topics.collect(),

@@ -16,7 +16,11 @@ pub(super) enum AuthorizedOperations {
 impl AuthorizedOperations {
     /// Converts an `include_*_authorized_operations` field of a request.
     pub(super) fn from_flag(is_requested: bool) -> AuthorizedOperations {
-        if is_requested { AuthorizedOperations::Included } else { AuthorizedOperations::Omitted }
+        if is_requested {
+            AuthorizedOperations::Included
+        } else {
+            AuthorizedOperations::Omitted
+        }
     }
 }
 
@@ -38,9 +42,11 @@ pub(super) fn cluster(operations: AuthorizedOperations) -> i32 {
 /// The `authorized_operations` bit field (KIP-430) with every operation that applies to this kind of resource.
 fn operation_bits(kind: ResourceKind, operations: AuthorizedOperations) -> i32 {
     match operations {
-        AuthorizedOperations::Included => {
-            kind.actions().iter().map(|action| 1 << action.number()).sum()
-        }
+        AuthorizedOperations::Included => kind
+            .actions()
+            .iter()
+            .map(|action| 1 << action.number())
+            .sum(),
         AuthorizedOperations::Omitted => NOT_REQUESTED,
     }
 }

@@ -32,29 +32,36 @@ pub(super) fn parse_acl_filter(
     /// Fails if the wire value could not be parsed, unless it is `ANY`.
     fn parse_field<T>(field: &str, number: i8, parsed: Option<T>) -> Result<Option<T>, ApiError> {
         match parsed {
-            None if number != ANY => {
-                Err(ApiError::invalid_request(format!("The {field} {number} is unknown.")))
-            }
+            None if number != ANY => Err(ApiError::invalid_request(format!(
+                "The {field} {number} is unknown."
+            ))),
             parsed => Ok(parsed),
         }
     }
 
-    let patterns =
-        [PatternTypeFilter::Covering, PatternTypeFilter::Literal, PatternTypeFilter::Prefixed];
+    let patterns = [
+        PatternTypeFilter::Covering,
+        PatternTypeFilter::Literal,
+        PatternTypeFilter::Prefixed,
+    ];
     let [name, principal, host] = strings.map(|text| text.map(ToString::to_string));
     Ok(AclFilter {
         kind: parse_field("resource type", kind, ResourceKind::numbered(kind))?,
         name_match: parse_field(
             "pattern type",
             pattern,
-            patterns.into_iter().find(|candidate| *candidate as i8 == pattern),
+            patterns
+                .into_iter()
+                .find(|candidate| *candidate as i8 == pattern),
         )?
         .unwrap_or_default(),
         action: parse_field("operation", action, Action::numbered(action))?,
         allows: parse_field(
             "permission type",
             permission,
-            [DENY, ALLOW].contains(&permission).then_some(permission == ALLOW),
+            [DENY, ALLOW]
+                .contains(&permission)
+                .then_some(permission == ALLOW),
         )?,
         name,
         principal,
@@ -64,8 +71,11 @@ pub(super) fn parse_acl_filter(
 
 /// The wire numbers of an ACL's pattern type and permission type.
 pub(super) fn pattern_and_permission_types(acl: &Acl) -> (i8, i8) {
-    let pattern =
-        if acl.is_prefix { PatternTypeFilter::Prefixed } else { PatternTypeFilter::Literal };
+    let pattern = if acl.is_prefix {
+        PatternTypeFilter::Prefixed
+    } else {
+        PatternTypeFilter::Literal
+    };
     (pattern as i8, if acl.allows { ALLOW } else { DENY })
 }
 
@@ -99,7 +109,9 @@ pub(super) async fn apply_change_sets(
         .await
         .map(Vec::into_iter);
     let mut take_outcome = |changes: Vec<PolicyChange>| {
-        let results = results.as_mut().map_err(|error| ApiError::from_error(&*error))?;
+        let results = results
+            .as_mut()
+            .map_err(|error| ApiError::from_error(&*error))?;
         let set_results: Vec<_> = results.take(changes.len()).collect();
         set_results
             .into_iter()

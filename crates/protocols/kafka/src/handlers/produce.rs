@@ -151,14 +151,19 @@ fn append_all(
 
     let mut responses = Vec::with_capacity(request.topic_data.len());
     for (topic_index, data) in request.topic_data.into_iter().enumerate() {
-        let topic = server.broker.topic(topic_ref(context.version, data.topic_id, &data.name));
+        let topic = server
+            .broker
+            .topic(topic_ref(context.version, data.topic_id, &data.name));
         if let Ok(topic) = &topic {
             broker::activity::record_topic_write(&topic.name);
         }
 
         let mut partition_responses = Vec::with_capacity(data.partition_data.len());
         for (partition_index, partition_data) in data.partition_data.iter().enumerate() {
-            let position = RequestPosition { topic: topic_index, partition: partition_index };
+            let position = RequestPosition {
+                topic: topic_index,
+                partition: partition_index,
+            };
             partition_responses.push(appender.append_partition(&topic, partition_data, position));
         }
 
@@ -178,7 +183,10 @@ fn append_all(
         return Reply::Nothing;
     }
 
-    let mut response = ProduceResponse { responses, ..ProduceResponse::default() };
+    let mut response = ProduceResponse {
+        responses,
+        ..ProduceResponse::default()
+    };
     if pending.is_empty() {
         add_leader_hints(server, &context, &mut response);
         let mut encoded = context.encode_response(&response);
@@ -195,9 +203,17 @@ fn append_all(
 
     let timeout = Duration::from_millis(request.timeout_ms.max(0).unsigned_abs().into());
     let server = server.clone();
-    let mut pending_produce =
-        PendingProduce { server, context, response, pending, timeout, timer: None };
-    Reply::later_pipelined(poll_fn(move |task_context| pending_produce.poll(task_context)))
+    let mut pending_produce = PendingProduce {
+        server,
+        context,
+        response,
+        pending,
+        timeout,
+        timer: None,
+    };
+    Reply::later_pipelined(poll_fn(move |task_context| {
+        pending_produce.poll(task_context)
+    }))
 }
 
 /// Appends the partitions of one request, and collects the acknowledgements to wait for.
@@ -241,14 +257,19 @@ impl Appender<'_> {
         };
         // Each user may bring only a limited number of new producer ids.
         if appended.info.has_new_producer {
-            self.server.new_producers.add(&self.server.broker, self.context, &partition);
+            self.server
+                .new_producers
+                .add(&self.server.broker, self.context, &partition);
         }
 
         let response = success_response(data, &appended);
         if partition.high_watermark() < appended.end_offset {
             let acknowledgement =
                 AckWait::new(partition, appended.end_offset, appended.epoch, self.acks);
-            self.pending.push(PendingAck { position, acknowledgement });
+            self.pending.push(PendingAck {
+                position,
+                acknowledgement,
+            });
         }
         response
     }
@@ -279,7 +300,11 @@ impl Appender<'_> {
             return Err(reserved_producer_error());
         }
 
-        let ServerState { broker, new_producers, .. } = self.server;
+        let ServerState {
+            broker,
+            new_producers,
+            ..
+        } = self.server;
         if let Some(error) = new_producers.limit_error(broker, self.context, partition, batches) {
             return Err(error);
         }
@@ -294,7 +319,12 @@ impl PendingProduce {
             let error = match pending_ack.acknowledgement.poll(task_context) {
                 Poll::Ready(outcome) => outcome.err().map(|error| error.error_code()),
                 Poll::Pending => {
-                    ready!(poll_timeout(&mut self.timer, self.timeout, pending_ack, task_context));
+                    ready!(poll_timeout(
+                        &mut self.timer,
+                        self.timeout,
+                        pending_ack,
+                        task_context
+                    ));
                     Some(pending_ack.acknowledgement.timeout_cause().error_code())
                 }
             };
@@ -339,7 +369,10 @@ fn add_leader_hints(
     context: &RequestContext,
     response: &mut ProduceResponse,
 ) {
-    let mut partitions = response.responses.iter().flat_map(|topic| &topic.partition_responses);
+    let mut partitions = response
+        .responses
+        .iter()
+        .flat_map(|topic| &topic.partition_responses);
     if context.version < LEADER_HINTS_SINCE || partitions.all(|partition| partition.error_code == 0)
     {
         return;
@@ -352,18 +385,23 @@ fn add_leader_hints(
             if let Some(leader) =
                 leaders.hint_for(topic_id_or_name, partition.index, partition.error_code)
             {
-                partition.current_leader =
-                    LeaderIdAndEpoch { leader_id: leader.id, leader_epoch: leader.epoch };
+                partition.current_leader = LeaderIdAndEpoch {
+                    leader_id: leader.id,
+                    leader_epoch: leader.epoch,
+                };
             }
         }
     }
 
-    let nodes = leaders.into_endpoints().into_iter().map(|node| NodeEndpoint {
-        node_id: node.id,
-        host: node.host,
-        port: node.port,
-        rack: node.rack,
-    });
+    let nodes = leaders
+        .into_endpoints()
+        .into_iter()
+        .map(|node| NodeEndpoint {
+            node_id: node.id,
+            host: node.host,
+            port: node.port,
+            rack: node.rack,
+        });
     response.node_endpoints = nodes.collect();
 }
 
@@ -396,21 +434,31 @@ fn success_response(
 
 /// Builds a response that has the same error for every partition of the request.
 fn reject_all_partitions(request: ProduceRequest, error: ErrorCode) -> ProduceResponse {
-    let responses = request.topic_data.into_iter().map(|topic| TopicProduceResponse {
-        name: topic.name,
-        topic_id: topic.topic_id,
-        partition_responses: topic
-            .partition_data
-            .iter()
-            .map(|data| error_code_response(data, error))
-            .collect(),
-    });
-    ProduceResponse { responses: responses.collect(), ..ProduceResponse::default() }
+    let responses = request
+        .topic_data
+        .into_iter()
+        .map(|topic| TopicProduceResponse {
+            name: topic.name,
+            topic_id: topic.topic_id,
+            partition_responses: topic
+                .partition_data
+                .iter()
+                .map(|data| error_code_response(data, error))
+                .collect(),
+        });
+    ProduceResponse {
+        responses: responses.collect(),
+        ..ProduceResponse::default()
+    }
 }
 
 /// The error for a producer id that is reserved for the broker. With such an id, a client could make the partition mistake a batch that the broker writes for another protocol for a duplicate.
 #[cold]
 fn reserved_producer_error() -> PartitionAppendError {
     let message = "producer ids from 2^61 on belong to the broker".to_owned();
-    AppendError::InvalidRecord { message, records: Vec::new() }.into()
+    AppendError::InvalidRecord {
+        message,
+        records: Vec::new(),
+    }
+    .into()
 }

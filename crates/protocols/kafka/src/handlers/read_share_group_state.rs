@@ -12,7 +12,10 @@ super::share_state::handler!(Open: ReadShareGroupStateRequest => ReadShareGroupS
 
 /// Copies what this API sets from a partition of the request into the blank `state`. `None` if it is invalid.
 fn parse_partition(state: QueueState, data: &PartitionData) -> Option<QueueState> {
-    Some(QueueState { leader_epoch: data.leader_epoch.into(), ..state })
+    Some(QueueState {
+        leader_epoch: data.leader_epoch.into(),
+        ..state
+    })
 }
 
 /// The fields of the response that come from the stored state of a share partition.

@@ -32,9 +32,9 @@ pub(super) fn parse_config_resource(
     name: &str,
 ) -> Result<ConfigResource, ApiError> {
     match resource_type {
-        TOPIC if name.is_empty() => {
-            Err(ApiError::invalid_request("Default topic resources are not allowed."))
-        }
+        TOPIC if name.is_empty() => Err(ApiError::invalid_request(
+            "Default topic resources are not allowed.",
+        )),
         TOPIC => Ok(ConfigResource::Topic(name.to_owned())),
         BROKER if name.is_empty() => Ok(ConfigResource::ClusterDefault),
         BROKER => match name.parse() {
@@ -50,12 +50,14 @@ pub(super) fn parse_config_resource(
         BROKER_LOGGER => Err(ApiError::invalid_request(
             "Log levels are not changed over the protocol; start the broker with RUST_LOG set.",
         )),
-        GROUP if name.is_empty() => {
-            Err(ApiError::invalid_request("Default group resources are not allowed."))
-        }
+        GROUP if name.is_empty() => Err(ApiError::invalid_request(
+            "Default group resources are not allowed.",
+        )),
         GROUP => Ok(ConfigResource::Group(name.to_owned())),
         CLIENT_METRICS => Ok(ConfigResource::ClientMetrics(name.to_owned())),
-        other => Err(ApiError::invalid_request(format!("Unknown resource type {other}"))),
+        other => Err(ApiError::invalid_request(format!(
+            "Unknown resource type {other}"
+        ))),
     }
 }
 
@@ -64,7 +66,9 @@ pub(super) fn duplicate_resources<'a>(
     resources: impl Iterator<Item = (i8, &'a Str)>,
 ) -> HashSet<(i8, &'a Str)> {
     let mut seen = HashSet::new();
-    resources.filter(|resource| !seen.insert(*resource)).collect()
+    resources
+        .filter(|resource| !seen.insert(*resource))
+        .collect()
 }
 
 /// The error for a resource that a request names more than once.
@@ -80,7 +84,9 @@ pub(super) fn check_config_keys<'a>(
     let mut null_keys: Vec<&str> = Vec::new();
     for (key, has_value) in keys {
         if !seen.insert(key) {
-            return Err(ApiError::invalid_request("Error due to duplicate config keys"));
+            return Err(ApiError::invalid_request(
+                "Error due to duplicate config keys",
+            ));
         }
         if !has_value {
             null_keys.push(key);
@@ -121,7 +127,8 @@ impl ConfigAlterations {
             }
             Err(api_error) => Err(api_error),
         };
-        self.outcomes.push((resource_type, name.deep_copy(), outcome));
+        self.outcomes
+            .push((resource_type, name.deep_copy(), outcome));
     }
 
     /// Executes the valid config changes. Returns the type, the name and the outcome of each resource, in the order of the request.

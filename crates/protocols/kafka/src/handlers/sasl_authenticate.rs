@@ -46,7 +46,11 @@ pub(crate) async fn process_sasl_message(
     peer: &PeerState,
     message: &[u8],
 ) -> Result<(String, i64), ApiError> {
-    let exchange = peer.sasl_exchange.lock().take().ok_or_else(no_handshake_error)?;
+    let exchange = peer
+        .sasl_exchange
+        .lock()
+        .take()
+        .ok_or_else(no_handshake_error)?;
     let result = exchange.step(message).await;
     let mut auth_state = peer.auth_state.lock();
     let reason = match (result, &*auth_state) {

@@ -17,10 +17,16 @@ pub(crate) fn handle(
     request: SaslHandshakeRequest,
 ) -> Reply {
     let guard = server.broker.guard();
-    let exchange =
-        guard.begin_sasl(&server.listener_name, &request.mechanism, context.peer_address.ip());
-    let error =
-        if exchange.is_some() { ErrorCode::None } else { ErrorCode::UnsupportedSaslMechanism };
+    let exchange = guard.begin_sasl(
+        &server.listener_name,
+        &request.mechanism,
+        context.peer_address.ip(),
+    );
+    let error = if exchange.is_some() {
+        ErrorCode::None
+    } else {
+        ErrorCode::UnsupportedSaslMechanism
+    };
     // A broker without authentication has no authorizer, and keeps no exchange.
     if let Some(authorizer) = &context.authorizer {
         *authorizer.peer.sasl_exchange.lock() = exchange;
@@ -30,7 +36,8 @@ pub(crate) fn handle(
         .iter()
         .map(|mechanism| Str::from_static(mechanism.name()))
         .collect();
-    Reply::Now(
-        context.encode_response(&SaslHandshakeResponse { error_code: error.number(), mechanisms }),
-    )
+    Reply::Now(context.encode_response(&SaslHandshakeResponse {
+        error_code: error.number(),
+        mechanisms,
+    }))
 }

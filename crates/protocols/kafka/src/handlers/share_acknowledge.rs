@@ -30,10 +30,13 @@ pub(crate) fn handle(
     let group = request.group_id.as_deref();
     let member = request.member_id.as_deref();
     let session = match request.share_session_epoch {
-        OPENING_EPOCH => {
-            Err(ApiError::new(ErrorCode::InvalidShareSessionEpoch, "Only a fetch opens a session."))
-        }
-        epoch => server.share_sessions.advance(&server.broker, group, member, epoch, &context),
+        OPENING_EPOCH => Err(ApiError::new(
+            ErrorCode::InvalidShareSessionEpoch,
+            "Only a fetch opens a session.",
+        )),
+        epoch => server
+            .share_sessions
+            .advance(&server.broker, group, member, epoch, &context),
     };
 
     let mut response = ShareAcknowledgeResponse::default();
@@ -50,10 +53,17 @@ pub(crate) fn handle(
     for topic in &request.topics {
         for partition in &topic.partitions {
             let batches = partition.acknowledgement_batches.iter();
-            let batches = batches
-                .map(|batch| (batch.first_offset, batch.last_offset, &*batch.acknowledge_types));
-            acknowledgements
-                .add(share_partition_id(topic.topic_id, partition.partition_index), batches);
+            let batches = batches.map(|batch| {
+                (
+                    batch.first_offset,
+                    batch.last_offset,
+                    &*batch.acknowledge_types,
+                )
+            });
+            acknowledgements.add(
+                share_partition_id(topic.topic_id, partition.partition_index),
+                batches,
+            );
         }
     }
 
@@ -71,7 +81,10 @@ pub(crate) fn handle(
         let partitions = outcomes.into_iter().map(|(id, outcome)| {
             let (error_code, error_message) = ApiError::response_fields(outcome);
             let (leader_id, leader_epoch) = leader_hint(&mut leaders, id, error_code);
-            let current_leader = LeaderIdAndEpoch { leader_id, leader_epoch };
+            let current_leader = LeaderIdAndEpoch {
+                leader_id,
+                leader_epoch,
+            };
             (
                 id,
                 PartitionData {
@@ -83,9 +96,18 @@ pub(crate) fn handle(
             )
         });
 
-        let topic = |(topic_id, partitions)| ShareAcknowledgeTopicResponse { topic_id, partitions };
+        let topic = |(topic_id, partitions)| ShareAcknowledgeTopicResponse {
+            topic_id,
+            partitions,
+        };
         response.responses = group_by_topic(partitions).map(topic).collect();
-        let endpoint = |BrokerEndpoint { id, host, port, rack, .. }| NodeEndpoint {
+        let endpoint = |BrokerEndpoint {
+                            id,
+                            host,
+                            port,
+                            rack,
+                            ..
+                        }| NodeEndpoint {
             node_id: id,
             host,
             port,

@@ -65,7 +65,11 @@ pub(crate) fn handle(
             acknowledgements.add(
                 share_partition_id(topic.topic_id, partition.partition_index),
                 batches.map(|batch| {
-                    (batch.first_offset, batch.last_offset, &*batch.acknowledge_types)
+                    (
+                        batch.first_offset,
+                        batch.last_offset,
+                        &*batch.acknowledge_types,
+                    )
                 }),
             );
         }
@@ -80,8 +84,10 @@ pub(crate) fn handle(
         limits.allowance = limits.allowance.with_last_attempt(LastAttempt::Repeats);
     }
 
-    let topics =
-        request.topics.iter().map(|topic| broker::TopicRef::Id(broker::TopicId(topic.topic_id)));
+    let topics = request
+        .topics
+        .iter()
+        .map(|topic| broker::TopicRef::Id(broker::TopicId(topic.topic_id)));
     super::fetch::record_topic_reads(&server.broker, topics);
 
     let persisted =
@@ -129,24 +135,37 @@ fn update_session(
 
     let group = request.group_id.as_deref();
     let member = request.member_id.as_deref();
-    let consumer = server.share_sessions.advance(&server.broker, group, member, epoch, context)?;
+    let consumer = server
+        .share_sessions
+        .advance(&server.broker, group, member, epoch, context)?;
     if epoch == OPENING_EPOCH {
         // A member that reopens its session starts with no partitions.
         consumer.unsubscribe(|_| true);
     }
 
-    if let Err(error) = acknowledgements.partitions().try_for_each(|id| consumer.subscribe(id)) {
+    if let Err(error) = acknowledgements
+        .partitions()
+        .try_for_each(|id| consumer.subscribe(id))
+    {
         // The session would have too many partitions, so close it.
         consumer.close();
         let _ =
-            server.share_sessions.advance(&server.broker, group, member, CLOSING_EPOCH, context);
-        return Err(ApiError::new(ErrorCode::ShareSessionLimitReached, error.to_string()));
+            server
+                .share_sessions
+                .advance(&server.broker, group, member, CLOSING_EPOCH, context);
+        return Err(ApiError::new(
+            ErrorCode::ShareSessionLimitReached,
+            error.to_string(),
+        ));
     }
 
     let forgotten = request.forgotten_topics_data.iter();
     let forgotten: HashSet<QueueId> = forgotten
         .flat_map(|topic| {
-            topic.partitions.iter().map(|index| share_partition_id(topic.topic_id, *index))
+            topic
+                .partitions
+                .iter()
+                .map(|index| share_partition_id(topic.topic_id, *index))
         })
         .collect();
     if !forgotten.is_empty() {
@@ -200,7 +219,12 @@ fn encode_share_fetch_response(
     for (id, outcome) in fetched {
         let data = partitions.entry(id).or_default();
         match outcome.map(|acquired| {
-            add_acquired_records(data, acquired, copy_bytes_max(&server.broker), &mut file_chunks)
+            add_acquired_records(
+                data,
+                acquired,
+                copy_bytes_max(&server.broker),
+                &mut file_chunks,
+            )
         }) {
             Ok(Some(())) => {}
             Ok(None) => return EncodedResponse::close_connection(),
@@ -213,15 +237,30 @@ fn encode_share_fetch_response(
 
     let mut leaders = LeaderHints::new(server);
     for (id, data) in &mut partitions {
-        let error =
-            if data.error_code == 0 { data.acknowledge_error_code } else { data.error_code };
+        let error = if data.error_code == 0 {
+            data.acknowledge_error_code
+        } else {
+            data.error_code
+        };
         let (leader_id, leader_epoch) = leader_hint(&mut leaders, *id, error);
-        data.current_leader = LeaderIdAndEpoch { leader_id, leader_epoch };
+        data.current_leader = LeaderIdAndEpoch {
+            leader_id,
+            leader_epoch,
+        };
         data.partition_index = id.partition;
     }
 
-    let topic = |(topic_id, partitions)| ShareFetchableTopicResponse { topic_id, partitions };
-    let endpoint = |BrokerEndpoint { id, host, port, rack, .. }| NodeEndpoint {
+    let topic = |(topic_id, partitions)| ShareFetchableTopicResponse {
+        topic_id,
+        partitions,
+    };
+    let endpoint = |BrokerEndpoint {
+                        id,
+                        host,
+                        port,
+                        rack,
+                        ..
+                    }| NodeEndpoint {
         node_id: id,
         host,
         port,
@@ -258,10 +297,11 @@ fn add_acquired_records(
     }
 
     data.records = Records::from_pieces(pieces);
-    data.acquired_records.extend(acquired.deliveries.iter().map(|delivery| AcquiredRecords {
-        first_offset: delivery.offsets.start.0,
-        last_offset: delivery.offsets.end.0 - 1,
-        delivery_count: delivery.count,
-    }));
+    data.acquired_records
+        .extend(acquired.deliveries.iter().map(|delivery| AcquiredRecords {
+            first_offset: delivery.offsets.start.0,
+            last_offset: delivery.offsets.end.0 - 1,
+            delivery_count: delivery.count,
+        }));
     Some(())
 }

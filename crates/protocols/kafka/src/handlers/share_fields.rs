@@ -20,7 +20,10 @@ use crate::request_context::RequestContext;
 type AckBatch<'a> = (i64, i64, &'a [i8]);
 
 pub(super) fn share_partition_id(topic: Uuid, partition: i32) -> QueueId {
-    QueueId { topic: topic.into_bytes(), partition }
+    QueueId {
+        topic: topic.into_bytes(),
+        partition,
+    }
 }
 
 /// Groups the partitions of a response, which are in order, by topic.
@@ -29,7 +32,10 @@ pub(super) fn group_by_topic<T>(
 ) -> impl Iterator<Item = (Uuid, Vec<T>)> {
     let mut topics: BTreeMap<Uuid, Vec<T>> = BTreeMap::new();
     for (id, partition) in partitions {
-        topics.entry(Uuid::from_bytes(id.topic)).or_default().push(partition);
+        topics
+            .entry(Uuid::from_bytes(id.topic))
+            .or_default()
+            .push(partition);
     }
     topics.into_iter()
 }
@@ -43,7 +49,11 @@ pub(super) fn leader_hint(leaders: &mut LeaderHints<'_>, id: QueueId, error: i16
 }
 
 pub(super) fn lock_timeout_ms(broker: &Broker, consumer: &QueueConsumer) -> i32 {
-    let lock = broker.local_node().group_settings(consumer.group()).queue.record_lock_duration;
+    let lock = broker
+        .local_node()
+        .group_settings(consumer.group())
+        .queue
+        .record_lock_duration;
     i32::try_from(lock.as_millis()).unwrap_or(i32::MAX)
 }
 
@@ -101,7 +111,10 @@ impl<'a> Acknowledgements<'a> {
 
         async move {
             for (id, write) in pending_writes {
-                outcomes.insert(id, write.await.map_err(|error| ApiError::from_error(&error)));
+                outcomes.insert(
+                    id,
+                    write.await.map_err(|error| ApiError::from_error(&error)),
+                );
             }
             outcomes
         }
@@ -109,7 +122,9 @@ impl<'a> Acknowledgements<'a> {
 }
 
 fn has_reject(ranges: &[AcknowledgedRange]) -> bool {
-    ranges.iter().any(|(_, ack_type)| *ack_type == AcknowledgeType::Reject)
+    ranges
+        .iter()
+        .any(|(_, ack_type)| *ack_type == AcknowledgeType::Reject)
 }
 
 /// Whether an ACL explicitly denies the caller to write to the dead-letter topic of the consumer's group.
@@ -119,11 +134,17 @@ pub(super) fn is_denied_dead_letter_topic(
     consumer: &QueueConsumer,
 ) -> bool {
     let settings = broker.local_node().group_settings(consumer.group());
-    let Some(topic) = &settings.queue.dead_letter_topic else { return false };
+    let Some(topic) = &settings.queue.dead_letter_topic else {
+        return false;
+    };
     context.authorizer.as_ref().is_some_and(|authorizer| {
         authorizer
             .guard()
-            .denying_acl(authorizer.caller.principal_and_address(), Action::Write, topic)
+            .denying_acl(
+                authorizer.caller.principal_and_address(),
+                Action::Write,
+                topic,
+            )
             .is_some()
     })
 }

@@ -43,7 +43,11 @@ pub(crate) fn handle(
 fn to_response_member(image: &Image, member: &MemberDescription) -> Member {
     let topics =
         partitions_by_topic(image, &member.assigned).map(|(topic_id, topic_name, partitions)| {
-            TopicPartitions { topic_id, topic_name, partitions }
+            TopicPartitions {
+                topic_id,
+                topic_name,
+                partitions,
+            }
         });
     Member {
         member_id: to_wire_str(&member.id),
@@ -52,6 +56,8 @@ fn to_response_member(image: &Image, member: &MemberDescription) -> Member {
         client_id: to_wire_str(&member.profile.client_id),
         client_host: to_wire_str(&member.profile.client_host),
         subscribed_topic_names: to_wire_strs(&member.profile.subscription.names),
-        assignment: Assignment { topic_partitions: topics.collect() },
+        assignment: Assignment {
+            topic_partitions: topics.collect(),
+        },
     }
 }

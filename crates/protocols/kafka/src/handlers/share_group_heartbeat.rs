@@ -36,7 +36,10 @@ pub(crate) fn handle(
             request.member_epoch,
         )
     });
-    let topic = |(topic_id, partitions)| TopicPartitions { topic_id, partitions };
+    let topic = |(topic_id, partitions)| TopicPartitions {
+        topic_id,
+        partitions,
+    };
     let assignment = move |units| Assignment {
         topic_partitions: partitions_by_topic_id(&units).map(topic).collect(),
     };

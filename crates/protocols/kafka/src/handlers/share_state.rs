@@ -37,18 +37,32 @@ macro_rules! handler {
                 let mut outcomes = outcomes.into_iter();
                 let results = topics.iter().map(|topic| {
                     let partitions =
-                        topic.partitions.iter().zip(&mut outcomes).map(|(data, outcome)| {
-                            let mut result =
-                                outcome.as_ref().map(to_partition_result).unwrap_or_default();
-                            result.partition = data.partition;
-                            (result.error_code, result.error_message) = ApiError::response_fields(
-                                outcome.map(drop).map_err(|error| ApiError::from_error(&error)),
-                            );
-                            result
-                        });
-                    $topic { topic_id: topic.topic_id, partitions: partitions.collect() }
+                        topic
+                            .partitions
+                            .iter()
+                            .zip(&mut outcomes)
+                            .map(|(data, outcome)| {
+                                let mut result = outcome
+                                    .as_ref()
+                                    .map(to_partition_result)
+                                    .unwrap_or_default();
+                                result.partition = data.partition;
+                                (result.error_code, result.error_message) =
+                                    ApiError::response_fields(
+                                        outcome
+                                            .map(drop)
+                                            .map_err(|error| ApiError::from_error(&error)),
+                                    );
+                                result
+                            });
+                    $topic {
+                        topic_id: topic.topic_id,
+                        partitions: partitions.collect(),
+                    }
                 });
-                context.encode_response(&$response { results: results.collect() })
+                context.encode_response(&$response {
+                    results: results.collect(),
+                })
             })
         }
     };
@@ -64,10 +78,16 @@ pub(super) async fn run_state_operation(
 ) -> Vec<StateOutcome> {
     let count = partitions.len();
     let mut seen = HashSet::new();
-    let valid: Vec<_> =
-        partitions.into_iter().flatten().filter(|state| seen.insert(state.id)).collect();
+    let valid: Vec<_> = partitions
+        .into_iter()
+        .flatten()
+        .filter(|state| seen.insert(state.id))
+        .collect();
     if valid.len() < count {
         return vec![Err(StateError::Invalid); count];
     }
-    broker.queues().call_local_coordinator(group, operation, &valid).await
+    broker
+        .queues()
+        .call_local_coordinator(group, operation, &valid)
+        .await
 }

@@ -35,7 +35,11 @@ pub(crate) fn handle(
 ) -> Reply {
     let outcomes = describe_groups(&server.broker, GroupType::Streams, &request.group_ids);
     let operations = AuthorizedOperations::from_flag(request.include_authorized_operations);
-    let status = if request.include_topology_description { NOT_STORED } else { NOT_REQUESTED };
+    let status = if request.include_topology_description {
+        NOT_STORED
+    } else {
+        NOT_REQUESTED
+    };
     Reply::later(async move {
         let groups = outcomes.await.into_iter().map(|(group_id, outcome)| {
             described_group!(group_id, outcome, operations, |group| {
@@ -60,14 +64,20 @@ fn to_response_topology(topology: &managed::Topology) -> Topology {
         replication_factor: topic.replication_factor,
         topic_configs: to_key_values(&topic.configs),
     };
-    let subtopologies = topology.subtopologies.iter().map(|subtopology| Subtopology {
-        subtopology_id: to_wire_str(&subtopology.id),
-        source_topics: to_wire_strs(&subtopology.sources),
-        repartition_sink_topics: to_wire_strs(&subtopology.repartition_sinks),
-        state_changelog_topics: subtopology.changelogs.iter().map(topic).collect(),
-        repartition_source_topics: subtopology.repartition_sources.iter().map(topic).collect(),
-    });
-    Topology { epoch: topology.epoch, subtopologies: Some(subtopologies.collect()) }
+    let subtopologies = topology
+        .subtopologies
+        .iter()
+        .map(|subtopology| Subtopology {
+            subtopology_id: to_wire_str(&subtopology.id),
+            source_topics: to_wire_strs(&subtopology.sources),
+            repartition_sink_topics: to_wire_strs(&subtopology.repartition_sinks),
+            state_changelog_topics: subtopology.changelogs.iter().map(topic).collect(),
+            repartition_source_topics: subtopology.repartition_sources.iter().map(topic).collect(),
+        });
+    Topology {
+        epoch: topology.epoch,
+        subtopologies: Some(subtopologies.collect()),
+    }
 }
 
 /// Converts a member's description for the response.
@@ -84,8 +94,10 @@ fn to_response_member(member: &MemberDescription) -> Member {
         client_host: to_wire_str(&profile.client_host),
         topology_epoch: process.topology_epoch,
         process_id: to_wire_str(&process.id),
-        user_endpoint: endpoint
-            .map(|address| Endpoint { host: to_wire_str(&address.host), port: address.port }),
+        user_endpoint: endpoint.map(|address| Endpoint {
+            host: to_wire_str(&address.host),
+            port: address.port,
+        }),
         client_tags: to_key_values(&process.tags),
         task_offsets: to_task_offsets(&member.task_offsets),
         task_end_offsets: to_task_offsets(&member.task_end_offsets),
@@ -98,14 +110,21 @@ fn to_response_member(member: &MemberDescription) -> Member {
 fn to_key_values(pairs: &BTreeMap<Arc<str>, Arc<str>>) -> Vec<KeyValue> {
     pairs
         .iter()
-        .map(|(key, value)| KeyValue { key: to_wire_str(key), value: to_wire_str(value) })
+        .map(|(key, value)| KeyValue {
+            key: to_wire_str(key),
+            value: to_wire_str(value),
+        })
         .collect()
 }
 
 fn to_task_offsets(offsets: &TaskOffsets) -> Vec<TaskOffset> {
     let task_offsets = offsets.iter().filter_map(|(task, offset)| {
         let subtopology_id = to_wire_str(task.source.subtopology()?);
-        Some(TaskOffset { subtopology_id, partition: task.partition, offset: *offset })
+        Some(TaskOffset {
+            subtopology_id,
+            partition: task.partition,
+            offset: *offset,
+        })
     });
     task_offsets.collect()
 }
@@ -117,5 +136,9 @@ fn to_response_assignment(units: &AssignmentUnits) -> Assignment {
             subtopology_id,
             partitions,
         });
-    Assignment { active_tasks, standby_tasks, warmup_tasks: Vec::new() }
+    Assignment {
+        active_tasks,
+        standby_tasks,
+        warmup_tasks: Vec::new(),
+    }
 }

@@ -96,12 +96,18 @@ fn owned_tasks(
             role(to_arc_str(&ids.subtopology_id)).units(ids.partitions.clone())
         })
     }
-    match (&request.active_tasks, &request.standby_tasks, &request.warmup_tasks) {
+    match (
+        &request.active_tasks,
+        &request.standby_tasks,
+        &request.warmup_tasks,
+    ) {
         (None, None, None) => Ok(None),
         (Some(active), Some(standby), Some(warmup)) => {
             let passive =
                 units(standby, UnitSource::Standby).chain(units(warmup, UnitSource::Standby));
-            Ok(Some(collect_owned(units(active, UnitSource::Active).chain(passive))))
+            Ok(Some(collect_owned(
+                units(active, UnitSource::Active).chain(passive),
+            )))
         }
         _ => Err(GroupError::InvalidRequest.with_message("send all three lists of tasks, or none")),
     }
@@ -117,26 +123,44 @@ fn to_coordinator_topology(topology: &Topology) -> managed::Topology {
     };
     let subtopologies = topology.subtopologies.iter().map(|subtopology| {
         let copartitions =
-            subtopology.copartition_groups.iter().cloned().map(|group| Copartition {
-                sources: group.source_topics,
-                source_regexes: group.source_topic_regex,
-                repartition_sources: group.repartition_source_topics,
-            });
+            subtopology
+                .copartition_groups
+                .iter()
+                .cloned()
+                .map(|group| Copartition {
+                    sources: group.source_topics,
+                    source_regexes: group.source_topic_regex,
+                    repartition_sources: group.repartition_source_topics,
+                });
         managed::Subtopology {
             id: to_arc_str(&subtopology.subtopology_id),
             sources: to_arc_strs(&subtopology.source_topics),
             source_regexes: to_arc_strs(&subtopology.source_topic_regex),
-            changelogs: subtopology.state_changelog_topics.iter().map(topic).collect(),
+            changelogs: subtopology
+                .state_changelog_topics
+                .iter()
+                .map(topic)
+                .collect(),
             repartition_sinks: to_arc_strs(&subtopology.repartition_sink_topics),
-            repartition_sources: subtopology.repartition_source_topics.iter().map(topic).collect(),
+            repartition_sources: subtopology
+                .repartition_source_topics
+                .iter()
+                .map(topic)
+                .collect(),
             copartitions: copartitions.collect(),
         }
     });
-    managed::Topology { epoch: topology.epoch, subtopologies: subtopologies.collect() }
+    managed::Topology {
+        epoch: topology.epoch,
+        subtopologies: subtopologies.collect(),
+    }
 }
 
 fn to_map(pairs: &[KeyValue]) -> BTreeMap<Arc<str>, Arc<str>> {
-    pairs.iter().map(|pair| (to_arc_str(&pair.key), to_arc_str(&pair.value))).collect()
+    pairs
+        .iter()
+        .map(|pair| (to_arc_str(&pair.key), to_arc_str(&pair.value)))
+        .collect()
 }
 
 fn to_task_offsets(offsets: &[TaskOffset]) -> TaskOffsets {
@@ -144,19 +168,27 @@ fn to_task_offsets(offsets: &[TaskOffset]) -> TaskOffsets {
         source: UnitSource::Active(to_arc_str(&task_offset.subtopology_id)),
         partition: task_offset.partition,
     };
-    offsets.iter().map(|task_offset| (task(task_offset), task_offset.offset)).collect()
+    offsets
+        .iter()
+        .map(|task_offset| (task(task_offset), task_offset.offset))
+        .collect()
 }
 
 /// The response to an accepted heartbeat, without the member's id and the group's settings. It never has warm-up tasks.
 fn success_response(accepted: HeartbeatReply) -> StreamsGroupHeartbeatResponse {
-    let ids = |subtopology_id, partitions| TaskIds { subtopology_id, partitions };
-    let (active_tasks, standby_tasks) =
-        accepted.assignment.map(|units| split_active_and_standby(&units, ids)).unzip();
+    let ids = |subtopology_id, partitions| TaskIds {
+        subtopology_id,
+        partitions,
+    };
+    let (active_tasks, standby_tasks) = accepted
+        .assignment
+        .map(|units| split_active_and_standby(&units, ids))
+        .unzip();
     let streams = accepted.streams;
-    let statuses = streams
-        .statuses
-        .into_iter()
-        .map(|(status, detail)| Status { status_code: status as i8, status_detail: detail.into() });
+    let statuses = streams.statuses.into_iter().map(|(status, detail)| Status {
+        status_code: status as i8,
+        status_detail: detail.into(),
+    });
     StreamsGroupHeartbeatResponse {
         member_epoch: accepted.epoch,
         heartbeat_interval_ms: to_millis(accepted.interval),

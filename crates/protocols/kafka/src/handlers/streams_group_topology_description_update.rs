@@ -20,9 +20,11 @@ pub(crate) fn handle(
     context: RequestContext,
     _: StreamsGroupTopologyDescriptionUpdateRequest,
 ) -> Reply {
-    Reply::Now(context.encode_response(&StreamsGroupTopologyDescriptionUpdateResponse {
-        throttle_time_ms: 0,
-        error_code: ErrorCode::UnsupportedVersion.number(),
-        error_message: Some("this broker does not store descriptions of topologies".into()),
-    }))
+    Reply::Now(
+        context.encode_response(&StreamsGroupTopologyDescriptionUpdateResponse {
+            throttle_time_ms: 0,
+            error_code: ErrorCode::UnsupportedVersion.number(),
+            error_message: Some("this broker does not store descriptions of topologies".into()),
+        }),
+    )
 }

@@ -62,5 +62,8 @@ pub(crate) fn handle(
 }
 
 fn error_response(error: ErrorCode) -> SyncGroupResponse {
-    SyncGroupResponse { error_code: error.number(), ..SyncGroupResponse::default() }
+    SyncGroupResponse {
+        error_code: error.number(),
+        ..SyncGroupResponse::default()
+    }
 }

@@ -82,7 +82,11 @@ pub(crate) fn handle(
 
     let broker = server.broker.clone();
     Reply::later(async move {
-        match broker.transactions().commit_in_transaction(&participant, commit).await {
+        match broker
+            .transactions()
+            .commit_in_transaction(&participant, commit)
+            .await
+        {
             Ok(GroupReply::CommitOffsets(results)) => builder.set_results(&results),
             Ok(other) => unreachable!("a commit was answered with {other:?}"),
             Err(error) => builder.fail_pending(to_commit_error(error, context.version)),
@@ -93,12 +97,15 @@ pub(crate) fn handle(
 
 /// Converts a topic to the form of OffsetCommit, so that both handlers can share their code.
 fn to_offset_commit_topic(topic: TxnOffsetCommitRequestTopic) -> OffsetCommitRequestTopic {
-    let partitions = topic.partitions.into_iter().map(|partition| OffsetCommitRequestPartition {
-        partition_index: partition.partition_index,
-        committed_offset: partition.committed_offset,
-        committed_leader_epoch: partition.committed_leader_epoch,
-        committed_metadata: partition.committed_metadata,
-    });
+    let partitions = topic
+        .partitions
+        .into_iter()
+        .map(|partition| OffsetCommitRequestPartition {
+            partition_index: partition.partition_index,
+            committed_offset: partition.committed_offset,
+            committed_leader_epoch: partition.committed_leader_epoch,
+            committed_metadata: partition.committed_metadata,
+        });
     OffsetCommitRequestTopic {
         name: topic.name,
         partitions: partitions.collect(),
@@ -139,17 +146,24 @@ fn to_txn_response(
         }
     };
     let topics =
-        builder.into_response().topics.into_iter().map(|topic| TxnOffsetCommitResponseTopic {
-            name: topic.name,
-            topic_id: topic.topic_id,
-            partitions: topic
-                .partitions
-                .iter()
-                .map(|partition| TxnOffsetCommitResponsePartition {
-                    partition_index: partition.partition_index,
-                    error_code: error_for_version(partition.error_code),
-                })
-                .collect(),
-        });
-    TxnOffsetCommitResponse { topics: topics.collect(), ..TxnOffsetCommitResponse::default() }
+        builder
+            .into_response()
+            .topics
+            .into_iter()
+            .map(|topic| TxnOffsetCommitResponseTopic {
+                name: topic.name,
+                topic_id: topic.topic_id,
+                partitions: topic
+                    .partitions
+                    .iter()
+                    .map(|partition| TxnOffsetCommitResponsePartition {
+                        partition_index: partition.partition_index,
+                        error_code: error_for_version(partition.error_code),
+                    })
+                    .collect(),
+            });
+    TxnOffsetCommitResponse {
+        topics: topics.collect(),
+        ..TxnOffsetCommitResponse::default()
+    }
 }

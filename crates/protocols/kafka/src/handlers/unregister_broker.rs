@@ -20,7 +20,9 @@ pub(crate) fn handle(
     let broker = server.broker.clone();
     Reply::later(async move {
         let removal = UnregisterBroker(NodeId(request.broker_id));
-        let outcome = context.execute_one_admin(&broker, removal, ExecutionMode::Apply).await;
+        let outcome = context
+            .execute_one_admin(&broker, removal, ExecutionMode::Apply)
+            .await;
         context.encode_response(&UnregisterBrokerResponse {
             error_code: outcome.error_code().number(),
             error_message: outcome.as_ref().err().and_then(to_error_message),

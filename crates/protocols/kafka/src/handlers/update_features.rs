@@ -32,7 +32,11 @@ pub(crate) fn handle(
     let broker = server.broker.clone();
     Reply::later(async move {
         let outcome = update_features(&broker, &context, &request).await;
-        let updated = if outcome.is_ok() { request.feature_updates } else { Vec::new() };
+        let updated = if outcome.is_ok() {
+            request.feature_updates
+        } else {
+            Vec::new()
+        };
         let results = updated
             .into_iter()
             .map(|update| UpdatableFeatureResult {

@@ -12,7 +12,11 @@ super::share_state::handler!(Write: WriteShareGroupStateRequest => WriteShareGro
 
 /// Copies what this API sets from a partition of the request into the blank `state`. `None` if it is invalid.
 fn parse_partition(state: QueueState, data: &PartitionData) -> Option<QueueState> {
-    let ranges = data.state_batches.iter().map(StateBatch::fields).map(StateRange::from_fields);
+    let ranges = data
+        .state_batches
+        .iter()
+        .map(StateBatch::fields)
+        .map(StateRange::from_fields);
     Some(QueueState {
         state_epoch: data.state_epoch,
         leader_epoch: data.leader_epoch.into(),

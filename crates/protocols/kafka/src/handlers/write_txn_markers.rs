@@ -34,7 +34,10 @@ pub(crate) fn handle(
     Reply::later(async move {
         let mut results = Vec::with_capacity(markers.len());
         for (marker, partitions) in markers {
-            let outcomes = broker.transactions().write_markers(&marker, &partitions).await;
+            let outcomes = broker
+                .transactions()
+                .write_markers(&marker, &partitions)
+                .await;
             let mut topics: Vec<WritableTxnMarkerTopicResult> = Vec::new();
             for ((topic, partition_index), outcome) in partitions.iter().zip(outcomes) {
                 let error_code = outcome.error_code().number();
@@ -50,7 +53,10 @@ pub(crate) fn handle(
                     }),
                 }
             }
-            results.push(WritableTxnMarkerResult { producer_id: marker.producer_id.0, topics });
+            results.push(WritableTxnMarkerResult {
+                producer_id: marker.producer_id.0,
+                topics,
+            });
         }
         context.encode_response(&WriteTxnMarkersResponse { markers: results })
     })
@@ -70,7 +76,10 @@ fn marker_partitions(marker: &WritableTxnMarker) -> Vec<TopicPartition> {
     let topics = marker.topics.iter();
     topics
         .flat_map(|topic| {
-            topic.partition_indexes.iter().map(|index| ((&*topic.name).into(), *index))
+            topic
+                .partition_indexes
+                .iter()
+                .map(|index| ((&*topic.name).into(), *index))
         })
         .collect()
 }

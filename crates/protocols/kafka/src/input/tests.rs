@@ -27,7 +27,12 @@ impl Wire {
         let budget = Budget::new(budget, FRAME_MAX);
         let (ours, peer) = duplex(64 << 20);
         let input = ReceiveBuffer::new(budget.request_reservation(), FRAME_MAX);
-        Wire { budget, input, stream: Stream::Simulated(ours), peer }
+        Wire {
+            budget,
+            input,
+            stream: Stream::Simulated(ours),
+            peer,
+        }
     }
 
     async fn send(&mut self, bytes: &[u8]) {
@@ -39,7 +44,8 @@ impl Wire {
         let Wire { input, stream, .. } = self;
         let read = poll_fn(|context| input.poll_receive(context, stream));
         let read = pin!(tokio::task::unconstrained(read));
-        read.poll(&mut Context::from_waker(Waker::noop())).map(Result::unwrap)
+        read.poll(&mut Context::from_waker(Waker::noop()))
+            .map(Result::unwrap)
     }
 
     /// Reads until the stream is empty. Returns the frames.
@@ -68,8 +74,13 @@ fn framed(body: &[u8]) -> Vec<u8> {
 
 #[tokio::test]
 async fn frames_may_be_cut_anywhere() {
-    let bodies: Vec<Vec<u8>> = [1_u8, 2, 3, 40].map(|len| vec![len; usize::from(len)]).to_vec();
-    let sent = bodies.iter().flat_map(|body| framed(body)).collect::<Vec<_>>();
+    let bodies: Vec<Vec<u8>> = [1_u8, 2, 3, 40]
+        .map(|len| vec![len; usize::from(len)])
+        .to_vec();
+    let sent = bodies
+        .iter()
+        .flat_map(|body| framed(body))
+        .collect::<Vec<_>>();
     for first in 0..=sent.len() {
         for second in first..=sent.len() {
             let mut wire = Wire::new(1 << 20);
@@ -90,7 +101,11 @@ async fn the_api_is_known_as_soon_as_it_is_here() {
     let sent = framed(&[0, 18, 0, 3, 0, 0, 0, 1]);
     let mut wire = Wire::new(1 << 20);
     for (at, byte) in sent.iter().enumerate() {
-        assert_eq!(wire.input.next_api_key(), (at >= 6).then_some(18), "after {at} bytes");
+        assert_eq!(
+            wire.input.next_api_key(),
+            (at >= 6).then_some(18),
+            "after {at} bytes"
+        );
         assert!(!wire.input.has_frame(), "after {at} bytes");
         wire.send(&[*byte]).await;
         assert_eq!(wire.poll(), Poll::Ready(1));
@@ -120,7 +135,10 @@ async fn a_large_frame_takes_memory_as_it_comes_and_gives_it_back() {
         came += part.len();
         assert_eq!(frames.len(), usize::from(came == sent.len()));
         let allocated = wire.input.allocated;
-        assert!(allocated <= 5 * came + FREE_INPUT_BYTES, "{allocated} bytes for {came}");
+        assert!(
+            allocated <= 5 * came + FREE_INPUT_BYTES,
+            "{allocated} bytes for {came}"
+        );
         let beyond_free = allocated.saturating_sub(FREE_INPUT_BYTES);
         assert_eq!(wire.held(), i64::try_from(beyond_free).unwrap());
     }
@@ -134,7 +152,11 @@ async fn a_tail_behind_a_large_frame_does_not_keep_its_memory() {
     wire.send(&[0, 0]).await;
     assert_eq!(wire.frames().unwrap().len(), 1);
     wire.input.shrink();
-    assert!(wire.input.allocated <= FREE_INPUT_BYTES, "{}", wire.input.allocated);
+    assert!(
+        wire.input.allocated <= FREE_INPUT_BYTES,
+        "{}",
+        wire.input.allocated
+    );
     assert_eq!(wire.held(), 0);
     wire.send(&[0, 1, 9]).await;
     assert_eq!(wire.frames().unwrap(), [Bytes::from_static(&[9])]);
@@ -148,7 +170,11 @@ async fn half_a_small_frame_costs_what_came() {
         let done = came == 303;
         assert_eq!(wire.frames().unwrap().len(), usize::from(done));
         let allocated = wire.input.allocated;
-        assert!(allocated <= 2 * (came + 1), "{allocated} bytes for {}", came + 1);
+        assert!(
+            allocated <= 2 * (came + 1),
+            "{allocated} bytes for {}",
+            came + 1
+        );
     }
 }
 
@@ -178,7 +204,11 @@ async fn a_busy_peer_is_read_in_larger_pieces_while_memory_is_plenty() {
     for _ in 0..20 {
         assert_eq!(reads_of(&mut wire, &frame, 1).await, 1);
     }
-    assert!(wire.input.target_read_bytes < FREE_INPUT_BYTES, "{}", wire.input.target_read_bytes);
+    assert!(
+        wire.input.target_read_bytes < FREE_INPUT_BYTES,
+        "{}",
+        wire.input.target_read_bytes
+    );
 
     // The same while other connections hold more than half of the budget.
     let mut wire = Wire::new(64 << 20);
@@ -213,7 +243,11 @@ async fn frames_that_fill_the_budget_come_through_one_by_one() {
     let mut wires: Vec<Wire> = (0..8)
         .map(|_| {
             let input = ReceiveBuffer::new(budget.request_reservation(), FRAME_MAX);
-            Wire { input, budget: budget.clone(), ..Wire::new(0) }
+            Wire {
+                input,
+                budget: budget.clone(),
+                ..Wire::new(0)
+            }
         })
         .collect();
 

@@ -62,7 +62,11 @@ async fn pieces_leave_in_order_whatever_the_peer_takes() {
             }
         }
 
-        assert_eq!(through(&mut output, pipe).await, expected, "through a pipe of {pipe} bytes");
+        assert_eq!(
+            through(&mut output, pipe).await,
+            expected,
+            "through a pipe of {pipe} bytes"
+        );
         assert!(output.is_empty());
         assert_eq!(output.memory_bytes(), 0);
     }

@@ -133,13 +133,23 @@ fn check_topology(
 ) -> AuthResult {
     let subtopologies = topology.iter().flat_map(|topology| &topology.subtopologies);
     let internal_topics = subtopologies.clone().flat_map(|subtopology| {
-        subtopology.state_changelog_topics.iter().chain(&subtopology.repartition_source_topics)
+        subtopology
+            .state_changelog_topics
+            .iter()
+            .chain(&subtopology.repartition_source_topics)
     });
     let internal_topics = internal_topics.map(|topic| &topic.name);
     let source_and_sink_topics = subtopologies.flat_map(|subtopology| {
-        subtopology.source_topics.iter().chain(&subtopology.repartition_sink_topics)
+        subtopology
+            .source_topics
+            .iter()
+            .chain(&subtopology.repartition_sink_topics)
     });
-    check_subscription(authorizer, group, source_and_sink_topics.chain(internal_topics.clone()))?;
+    check_subscription(
+        authorizer,
+        group,
+        source_and_sink_topics.chain(internal_topics.clone()),
+    )?;
     let image = authorizer.broker().image();
     internal_topics
         .filter(|name| image.topic(name).is_none())

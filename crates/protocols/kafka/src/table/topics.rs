@@ -145,28 +145,33 @@ fn authorize_metadata(
     // The handler runs even if all topics are denied, because the client needs the brokers. But in version 0 it would read the empty list as all topics.
     let is_all_denied = !denied.is_empty() && request.topics.as_ref().is_some_and(Vec::is_empty);
     let is_listing = request.topics.as_ref().is_none_or(Vec::is_empty);
-    filter_response(Ok(None), move |authorizer, response: &mut MetadataResponse| {
-        // A consumer with a pattern would fail on a queue that no ACL can open for it.
-        let is_hidden = |name: &str| {
-            is_listing
-                && authorizer.guard().is_reserved_for_queue(authorizer.caller.principal(), name)
-        };
-        response.topics.retain(|topic| {
-            let name = name_or_empty(&topic.name);
-            !is_all_denied && authorizer.can_describe_topic(name) && !is_hidden(name)
-        });
-        for topic in &mut response.topics {
+    filter_response(
+        Ok(None),
+        move |authorizer, response: &mut MetadataResponse| {
+            // A consumer with a pattern would fail on a queue that no ACL can open for it.
+            let is_hidden = |name: &str| {
+                is_listing
+                    && authorizer
+                        .guard()
+                        .is_reserved_for_queue(authorizer.caller.principal(), name)
+            };
+            response.topics.retain(|topic| {
+                let name = name_or_empty(&topic.name);
+                !is_all_denied && authorizer.can_describe_topic(name) && !is_hidden(name)
+            });
+            for topic in &mut response.topics {
+                authorizer.retain_authorized_operations(
+                    &mut topic.topic_authorized_operations,
+                    Resource::topic(name_or_empty(&topic.name)),
+                );
+            }
             authorizer.retain_authorized_operations(
-                &mut topic.topic_authorized_operations,
-                Resource::topic(name_or_empty(&topic.name)),
+                &mut response.cluster_authorized_operations,
+                Resource::CLUSTER,
             );
-        }
-        authorizer.retain_authorized_operations(
-            &mut response.cluster_authorized_operations,
-            Resource::CLUSTER,
-        );
-        response.topics.extend_from_slice(&denied);
-    })
+            response.topics.extend_from_slice(&denied);
+        },
+    )
 }
 
 /// Checks `action` on the resource of a config request. Topics and groups have their own ACLs. All other types, such as brokers, need the permission on the cluster.

@@ -78,8 +78,10 @@ fn authorize_add_partitions(
                 for index in &topic.partitions {
                     let partition = push_default(&mut entry.results_by_partition);
                     partition.partition_index = *index;
-                    partition.partition_error_code =
-                        allowed.err().unwrap_or(ErrorCode::OperationNotAttempted).number();
+                    partition.partition_error_code = allowed
+                        .err()
+                        .unwrap_or(ErrorCode::OperationNotAttempted)
+                        .number();
                 }
             }
         },

@@ -15,7 +15,10 @@ use crate::node::{Client, FETCH_BY_NAME, Node, fetch_request, values};
 const LARGE: i32 = 5 << 20;
 
 fn fetch_up_to(topic: &str, bytes: i32, offset: i64) -> FetchRequest {
-    let mut request = FetchRequest { max_bytes: bytes, ..fetch_request(topic, 0, offset) };
+    let mut request = FetchRequest {
+        max_bytes: bytes,
+        ..fetch_request(topic, 0, offset)
+    };
     request.topics[0].partitions[0].partition_max_bytes = bytes;
     request
 }
@@ -41,7 +44,9 @@ async fn fill_segments(
     segment_bytes: &str,
     sizes: &[usize],
 ) -> Vec<String> {
-    client.create_with(topic, 1, &[("segment.bytes", segment_bytes)]).await;
+    client
+        .create_with(topic, 1, &[("segment.bytes", segment_bytes)])
+        .await;
     let mut produced = Vec::new();
     for (index, size) in sizes.iter().enumerate() {
         let value = value(index, *size);
@@ -55,7 +60,9 @@ async fn fill_segments(
 async fn what_is_not_in_memory_comes_all_the_same() {
     let node = Node::start().await;
     let mut client = node.connect().await;
-    let sizes: Vec<usize> = (0..60).map(|index| [80, 5_000, 40_000, 300_000][index % 4]).collect();
+    let sizes: Vec<usize> = (0..60)
+        .map(|index| [80, 5_000, 40_000, 300_000][index % 4])
+        .collect();
     let produced = fill(&mut client, "a", &sizes).await;
     for bytes in [1, 10_000, 100_000, 1 << 20, LARGE] {
         for read_bytes in [700, usize::MAX] {
@@ -64,7 +71,9 @@ async fn what_is_not_in_memory_comes_all_the_same() {
             while all.len() < produced.len() {
                 node.sim.disk.drop_page_cache();
                 let offset = i64::try_from(all.len()).unwrap();
-                let answer = client.call(FETCH_BY_NAME, &fetch_up_to("a", bytes, offset)).await;
+                let answer = client
+                    .call(FETCH_BY_NAME, &fetch_up_to("a", bytes, offset))
+                    .await;
                 let more = fetched(&answer);
                 assert!(!more.is_empty(), "nothing at {offset}, up to {bytes} bytes");
                 all.extend(more);
@@ -84,12 +93,16 @@ async fn a_disk_that_does_not_answer_holds_up_nobody_else() {
     node.sim.disk.drop_page_cache();
     node.sim.disk.stall_reads(true);
 
-    let fetch = reader.send(FETCH_BY_NAME, &fetch_request("old", 0, 0)).await;
+    let fetch = reader
+        .send(FETCH_BY_NAME, &fetch_request("old", 0, 0))
+        .await;
     let metadata = reader.send(9, &MetadataRequest::default()).await;
     // Twice, so that the broker has handled the fetch before.
     for round in 0..2 {
         other.produce("new", 0, &["x"]).await;
-        let answer = other.call(FETCH_BY_NAME, &fetch_request("new", 0, round)).await;
+        let answer = other
+            .call(FETCH_BY_NAME, &fetch_request("new", 0, round))
+            .await;
         assert_eq!(fetched(&answer), ["x"]);
     }
     other.produce("old", 0, &["the tail"]).await;
@@ -108,7 +121,9 @@ async fn nor_does_one_that_stops_in_the_middle_of_an_answer() {
     let produced = fill_segments(&mut reader, "old", "16777216", &[500_000; 6]).await;
     other.create("new", 1).await;
 
-    let fetch = reader.send(FETCH_BY_NAME, &fetch_up_to("old", LARGE, 0)).await;
+    let fetch = reader
+        .send(FETCH_BY_NAME, &fetch_up_to("old", LARGE, 0))
+        .await;
     let mut len = [0; 4];
     reader.stream.read_exact(&mut len).await.unwrap();
 
@@ -121,7 +136,9 @@ async fn nor_does_one_that_stops_in_the_middle_of_an_answer() {
 
     for offset in 0..2 {
         other.produce("new", 0, &["x"]).await;
-        let answer = other.call(FETCH_BY_NAME, &fetch_request("new", 0, offset)).await;
+        let answer = other
+            .call(FETCH_BY_NAME, &fetch_request("new", 0, offset))
+            .await;
         assert_eq!(fetched(&answer), ["x"]);
     }
 
@@ -143,11 +160,16 @@ async fn a_read_goes_on_when_its_segment_is_deleted() {
     node.sim.disk.stall_reads(true);
 
     // The fetch finds its regions in memory, and then sends them from the files.
-    let fetch = reader.send(FETCH_BY_NAME, &fetch_up_to("old", LARGE, 0)).await;
+    let fetch = reader
+        .send(FETCH_BY_NAME, &fetch_up_to("old", LARGE, 0))
+        .await;
     other.call(9, &MetadataRequest::default()).await;
     node.sim.disk.stall_reads(false);
     let delete = DeleteTopicsRequest {
-        topics: vec![DeleteTopicState { name: Some("old".into()), ..Default::default() }],
+        topics: vec![DeleteTopicState {
+            name: Some("old".into()),
+            ..Default::default()
+        }],
         timeout_ms: 10_000,
         ..Default::default()
     };
@@ -175,11 +197,14 @@ async fn a_disk_that_cannot_read_is_an_error_of_its_partition() {
         let produced = fill(&mut client, &topic, &[bytes]).await;
         let warm = fill(&mut client, &format!("new-{bytes}"), &[bytes]).await;
         node.sim.disk.drop_page_cache();
-        client.call(FETCH_BY_NAME, &fetch_request(&format!("new-{bytes}"), 0, 0)).await;
+        client
+            .call(FETCH_BY_NAME, &fetch_request(&format!("new-{bytes}"), 0, 0))
+            .await;
         node.sim.disk.fail_reads(true);
 
         let mut both = fetch_request(&topic, 0, 0);
-        both.topics.extend(fetch_request(&format!("new-{bytes}"), 0, 0).topics);
+        both.topics
+            .extend(fetch_request(&format!("new-{bytes}"), 0, 0).topics);
         let answer = client.call(FETCH_BY_NAME, &both).await;
         let failed = &answer.responses[0].partitions[0];
         assert_eq!(failed.error_code, ErrorCode::KafkaStorageError.number());
@@ -187,7 +212,9 @@ async fn a_disk_that_cannot_read_is_an_error_of_its_partition() {
         let well = &answer.responses[1].partitions[0];
         assert!(values(well.records.as_ref()) == warm);
         node.sim.disk.fail_reads(false);
-        let answer = client.call(FETCH_BY_NAME, &fetch_request(&topic, 0, 0)).await;
+        let answer = client
+            .call(FETCH_BY_NAME, &fetch_request(&topic, 0, 0))
+            .await;
         assert!(fetched(&answer) == produced);
     }
 }
@@ -212,8 +239,11 @@ async fn a_single_node_serves_all_records_but_a_damaged_one() {
                 node.sim.env().disk.read(segment, 1 << 20).unwrap();
             }
 
-            let mut fetch =
-                async |offset| client.call(FETCH_BY_NAME, &fetch_up_to("a", LARGE, offset)).await;
+            let mut fetch = async |offset| {
+                client
+                    .call(FETCH_BY_NAME, &fetch_up_to("a", LARGE, offset))
+                    .await
+            };
             let case = format!("{bytes} bytes, {age:?} old");
             assert!(fetched(&fetch(0).await) == produced[..1], "{case}");
             let error = fetch(1).await.responses[0].partitions[0].error_code;
@@ -231,10 +261,16 @@ async fn only_an_export_is_asked_to_pause_and_only_while_producers_write() {
     export.id = "walser-cli";
     fill(&mut client, "a", &[80; 30]).await;
     let request = fetch_up_to("a", LARGE, 0);
-    assert_eq!(client.call(FETCH_BY_NAME, &request).await.throttle_time_ms, 0);
+    assert_eq!(
+        client.call(FETCH_BY_NAME, &request).await.throttle_time_ms,
+        0
+    );
     assert!(export.call(FETCH_BY_NAME, &request).await.throttle_time_ms > 0);
     node.sim.clock.advance(Duration::from_secs(3));
-    assert_eq!(export.call(FETCH_BY_NAME, &request).await.throttle_time_ms, 0);
+    assert_eq!(
+        export.call(FETCH_BY_NAME, &request).await.throttle_time_ms,
+        0
+    );
 }
 
 #[tokio::test]
@@ -243,5 +279,11 @@ async fn an_export_that_may_take_all_the_time_never_pauses() {
     let mut export = node.connect().await;
     export.id = "walser-cli";
     fill(&mut export, "a", &[80; 30]).await;
-    assert_eq!(export.call(FETCH_BY_NAME, &fetch_up_to("a", LARGE, 0)).await.throttle_time_ms, 0);
+    assert_eq!(
+        export
+            .call(FETCH_BY_NAME, &fetch_up_to("a", LARGE, 0))
+            .await
+            .throttle_time_ms,
+        0
+    );
 }

@@ -27,17 +27,27 @@ impl Delayed {
     async fn start() -> Delayed {
         let node = Node::with(FLAGS).await;
         let mut client = node.connect().await;
-        client.create_with("t", 1, &[("delivery.delay", "true")]).await;
+        client
+            .create_with("t", 1, &[("delivery.delay", "true")])
+            .await;
         Delayed { node, client }
     }
 
     async fn restart(self) -> Delayed {
-        let Node { sim, broker, server, .. } = self.node;
+        let Node {
+            sim,
+            broker,
+            server,
+            ..
+        } = self.node;
         drop(self.client);
         server.stop().await;
         broker.stop().await;
         let node = Node::on(sim, FLAGS).await;
-        Delayed { client: node.connect().await, node }
+        Delayed {
+            client: node.connect().await,
+            node,
+        }
     }
 
     /// Sends values with their delays as one batch of an idempotent producer.
@@ -47,7 +57,12 @@ impl Delayed {
         for (value, delay) in records {
             let delay = delay.to_string();
             let header = ("walser-deliver-after", Some(delay.as_bytes()));
-            batch.push(Timestamp(1_767_225_600_000), None, Some(value.as_bytes()), &[header]);
+            batch.push(
+                Timestamp(1_767_225_600_000),
+                None,
+                Some(value.as_bytes()),
+                &[header],
+            );
         }
         let request = produce_request("t", 0, batch.build().expect("a batch"));
         let mut response = self.client.call(PRODUCE_BY_NAME, &request).await;
@@ -60,8 +75,10 @@ impl Delayed {
         is_done: impl Fn(&PartitionData) -> bool,
     ) -> PartitionData {
         for _ in 0..6_000 {
-            let mut response =
-                self.client.call(WITHOUT_MARKERS, &fetch_request("t", 0, from)).await;
+            let mut response = self
+                .client
+                .call(WITHOUT_MARKERS, &fetch_request("t", 0, from))
+                .await;
             let data = response.responses.remove(0).partitions.remove(0);
             if is_done(&data) {
                 return data;
@@ -81,9 +98,24 @@ impl Delayed {
     }
 
     async fn delete_below(&mut self, offset: i64) -> ErrorCode {
-        let partitions = vec![DeleteRecordsPartition { partition_index: 0, offset }];
-        let topics = vec![DeleteRecordsTopic { name: "t".into(), partitions }];
-        let response = self.client.call(2, &DeleteRecordsRequest { topics, timeout_ms: 0 }).await;
+        let partitions = vec![DeleteRecordsPartition {
+            partition_index: 0,
+            offset,
+        }];
+        let topics = vec![DeleteRecordsTopic {
+            name: "t".into(),
+            partitions,
+        }];
+        let response = self
+            .client
+            .call(
+                2,
+                &DeleteRecordsRequest {
+                    topics,
+                    timeout_ms: 0,
+                },
+            )
+            .await;
         ErrorCode::from_wire(response.topics[0].partitions[0].error_code)
     }
 }
@@ -91,7 +123,13 @@ impl Delayed {
 #[tokio::test]
 async fn records_arrive_once_in_the_order_of_their_times() {
     let mut t = Delayed::start().await;
-    let mixed = [("far", YEAR_MS), ("c", 21), ("now", 0), ("a", 20), ("b", 20)];
+    let mixed = [
+        ("far", YEAR_MS),
+        ("c", 21),
+        ("now", 0),
+        ("a", 20),
+        ("b", 20),
+    ];
     for _attempt in 0..2 {
         assert_eq!(t.send(0, &mixed).await.base_offset, 0);
     }
@@ -109,7 +147,10 @@ async fn retention_and_deletion_spare_waiting_records() {
     assert_eq!(t.delete_below(1).await, ErrorCode::None);
     t.node.sim.clock.advance(Duration::from_millis(YEAR_MS - 2));
     // The waiting record stays at its offset, and a snapshot frees the others.
-    t.fetch_until(end, |data| data.high_watermark == end + 1 && data.log_start_offset == 1).await;
+    t.fetch_until(end, |data| {
+        data.high_watermark == end + 1 && data.log_start_offset == 1
+    })
+    .await;
     let mut t = t.restart().await;
     t.after(0, end, &[]).await;
     t.after(1, end, &["far"]).await;
@@ -146,11 +187,26 @@ async fn a_marker_or_nothing_stands_in_for_waiting_records() {
     for (version, expected) in [(WITHOUT_MARKERS, vec![]), (11, vec![(3, true, 1)])] {
         let mut request = fetch_request("t", 0, 1);
         request.topics[0].partitions[0].partition_max_bytes = 1;
-        let data = t.client.call(version, &request).await.responses.remove(0).partitions.remove(0);
-        let bytes = data.records.and_then(|it| it.to_bytes()).unwrap_or_default();
+        let data = t
+            .client
+            .call(version, &request)
+            .await
+            .responses
+            .remove(0)
+            .partitions
+            .remove(0);
+        let bytes = data
+            .records
+            .and_then(|it| it.to_bytes())
+            .unwrap_or_default();
         let headers = records::batches(&bytes).map(|batch| batch.unwrap().header);
-        let found =
-            headers.map(|it| (it.base_offset.0, it.attributes.is_control(), it.record_count));
+        let found = headers.map(|it| {
+            (
+                it.base_offset.0,
+                it.attributes.is_control(),
+                it.record_count,
+            )
+        });
         assert_eq!(found.collect::<Vec<_>>(), expected);
     }
 }
@@ -158,7 +214,10 @@ async fn a_marker_or_nothing_stands_in_for_waiting_records() {
 #[tokio::test]
 async fn other_topics_ignore_the_headers() {
     let node = Node::start().await;
-    let mut t = Delayed { client: node.connect().await, node };
+    let mut t = Delayed {
+        client: node.connect().await,
+        node,
+    };
     t.client.create("t", 1).await;
     t.send(0, &[("at once", 2 * YEAR_MS)]).await;
     t.after(0, 0, &["at once"]).await;

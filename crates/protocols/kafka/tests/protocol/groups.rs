@@ -41,7 +41,11 @@ fn join(group: &str, member: &str) -> JoinGroupRequest {
 async fn joined(client: &mut Client, version: i16, group: &str) -> JoinGroupResponse {
     let mut answer = client.call(version, &join(group, "")).await;
     if version >= 4 {
-        assert_eq!(answer.error_code, ErrorCode::MemberIdRequired.number(), "{version}");
+        assert_eq!(
+            answer.error_code,
+            ErrorCode::MemberIdRequired.number(),
+            "{version}"
+        );
         answer = client.call(version, &join(group, &answer.member_id)).await;
     }
     assert_eq!(answer.error_code, 0, "version {version}");
@@ -87,7 +91,11 @@ async fn a_member_joins_syncs_and_leaves_in_every_version() {
         assert_eq!(member.leader, member.member_id, "version {version}");
         assert_eq!(member.protocol_name.as_deref(), Some("range"));
         assert_eq!(&*member.members[0].metadata, b"subscription");
-        assert!(member.member_id.starts_with("test-"), "{}", member.member_id);
+        assert!(
+            member.member_id.starts_with("test-"),
+            "{}",
+            member.member_id
+        );
         synced(&mut client, version.min(5), &group, &member).await;
 
         let beat = HeartbeatRequest {
@@ -98,29 +106,51 @@ async fn a_member_joins_syncs_and_leaves_in_every_version() {
         };
         let answer = client.call(version.min(4), &beat).await;
         assert_eq!(answer.error_code, 0, "version {version}");
-        let late = HeartbeatRequest { generation_id: 9, ..beat };
+        let late = HeartbeatRequest {
+            generation_id: 9,
+            ..beat
+        };
         let answer = client.call(version.min(4), &late).await;
         assert_eq!(answer.error_code, ErrorCode::IllegalGeneration.number());
 
         let described = describe(&mut client, version.min(6), &group).await;
-        assert_eq!((described.error_code, &*described.group_state), (0, "Stable"));
+        assert_eq!(
+            (described.error_code, &*described.group_state),
+            (0, "Stable")
+        );
         let described = &described.members[0];
-        assert_eq!((&*described.client_id, &*described.client_host), ("test", "/127.0.0.1"));
+        assert_eq!(
+            (&*described.client_id, &*described.client_host),
+            ("test", "/127.0.0.1")
+        );
         assert_eq!(&*described.member_assignment, b"yours");
 
         let version = version.min(5);
-        let mut leave = LeaveGroupRequest { group_id: Str::from(&group), ..Default::default() };
+        let mut leave = LeaveGroupRequest {
+            group_id: Str::from(&group),
+            ..Default::default()
+        };
         if version >= 3 {
             let member_id = member.member_id.clone();
-            leave.members = vec![MemberIdentity { member_id, ..MemberIdentity::default() }];
+            leave.members = vec![MemberIdentity {
+                member_id,
+                ..MemberIdentity::default()
+            }];
         } else {
             leave.member_id = member.member_id.clone();
         }
         let answer = client.call(version, &leave).await;
         assert_eq!(answer.error_code, 0, "version {version}");
-        assert_eq!(answer.members.len(), usize::from(version >= 3), "version {version}");
+        assert_eq!(
+            answer.members.len(),
+            usize::from(version >= 3),
+            "version {version}"
+        );
         let unknown = ErrorCode::UnknownMemberId.number();
-        let nowhere = LeaveGroupRequest { group_id: "no group".into(), ..leave.clone() };
+        let nowhere = LeaveGroupRequest {
+            group_id: "no group".into(),
+            ..leave.clone()
+        };
         for leave in [leave, nowhere] {
             let again = client.call(version, &leave).await;
             match version {
@@ -177,8 +207,14 @@ async fn wrong_members_are_refused() {
     let node = Node::start().await;
     let mut client = node.connect().await;
     client.find_group("g").await;
-    let short = JoinGroupRequest { session_timeout_ms: 10, ..join("g", "") };
-    let none = JoinGroupRequest { protocols: vec![], ..join("g", "") };
+    let short = JoinGroupRequest {
+        session_timeout_ms: 10,
+        ..join("g", "")
+    };
+    let none = JoinGroupRequest {
+        protocols: vec![],
+        ..join("g", "")
+    };
     let long = "x".repeat(2000);
 
     for (request, error) in [
@@ -193,25 +229,37 @@ async fn wrong_members_are_refused() {
             assert_eq!(answer.error_code, error.number(), "version {version}");
             assert_eq!(answer.generation_id, -1);
             let no_protocol = (version < 7).then_some("");
-            assert_eq!(answer.protocol_name.as_deref(), no_protocol, "version {version}");
+            assert_eq!(
+                answer.protocol_name.as_deref(),
+                no_protocol,
+                "version {version}"
+            );
         }
     }
 
-    let nameless = SyncGroupRequest { group_id: "g".into(), ..SyncGroupRequest::default() };
+    let nameless = SyncGroupRequest {
+        group_id: "g".into(),
+        ..SyncGroupRequest::default()
+    };
     let answer = client.call(5, &nameless).await;
-    assert_eq!(answer.error_code, ErrorCode::InconsistentGroupProtocol.number());
+    assert_eq!(
+        answer.error_code,
+        ErrorCode::InconsistentGroupProtocol.number()
+    );
 
     let answer = client.call(4, &nameless).await;
     assert_eq!(answer.error_code, ErrorCode::UnknownMemberId.number());
 }
 
 fn commit(group: &str, topic: &str, offsets: &[(i32, i64)]) -> OffsetCommitRequest {
-    let partitions = offsets.iter().map(|(partition, offset)| OffsetCommitRequestPartition {
-        partition_index: *partition,
-        committed_offset: *offset,
-        committed_metadata: Some("note".into()),
-        ..OffsetCommitRequestPartition::default()
-    });
+    let partitions = offsets
+        .iter()
+        .map(|(partition, offset)| OffsetCommitRequestPartition {
+            partition_index: *partition,
+            committed_offset: *offset,
+            committed_metadata: Some("note".into()),
+            ..OffsetCommitRequestPartition::default()
+        });
     let topic = OffsetCommitRequestTopic {
         name: topic.into(),
         partitions: partitions.collect(),
@@ -233,8 +281,10 @@ async fn stored(
     partition: i32,
 ) -> (i64, String, i16) {
     if version < 8 {
-        let topic =
-            OffsetFetchRequestTopic { name: topic.into(), partition_indexes: vec![partition] };
+        let topic = OffsetFetchRequestTopic {
+            name: topic.into(),
+            partition_indexes: vec![partition],
+        };
         let request = OffsetFetchRequest {
             group_id: group.into(),
             topics: Some(vec![topic]),
@@ -258,7 +308,10 @@ async fn stored(
         topics: Some(vec![topic]),
         ..OffsetFetchRequestGroup::default()
     };
-    let request = OffsetFetchRequest { groups: vec![group], ..OffsetFetchRequest::default() };
+    let request = OffsetFetchRequest {
+        groups: vec![group],
+        ..OffsetFetchRequest::default()
+    };
     let answer = client.call(version, &request).await;
     assert_eq!(answer.groups[0].error_code, 0, "version {version}");
 
@@ -308,8 +361,11 @@ async fn null_topics_are_all_topics() {
     client.call(6, &commit("g", "t", &[(0, 5), (1, 6)])).await;
 
     for version in 2..=7 {
-        let request =
-            OffsetFetchRequest { group_id: "g".into(), topics: None, ..Default::default() };
+        let request = OffsetFetchRequest {
+            group_id: "g".into(),
+            topics: None,
+            ..Default::default()
+        };
         let answer = client.call(version, &request).await;
         assert_eq!(answer.topics[0].name, "t", "version {version}");
         assert_eq!(answer.topics[0].partitions.len(), 2, "version {version}");
@@ -320,7 +376,10 @@ async fn null_topics_are_all_topics() {
         topics: None,
         ..OffsetFetchRequestGroup::default()
     });
-    let request = OffsetFetchRequest { groups: groups.to_vec(), ..OffsetFetchRequest::default() };
+    let request = OffsetFetchRequest {
+        groups: groups.to_vec(),
+        ..OffsetFetchRequest::default()
+    };
 
     for version in 8..=10 {
         let answer = client.call(version, &request).await;
@@ -356,7 +415,11 @@ async fn a_stranger_may_not_commit_for_a_group() {
         };
         let answer = client.call(version, &request).await;
         let told = answer.topics[0].partitions[0].error_code;
-        assert_eq!(told, error.number(), "{member_id} {generation} {group} {version}");
+        assert_eq!(
+            told,
+            error.number(),
+            "{member_id} {generation} {group} {version}"
+        );
     }
 }
 
@@ -366,10 +429,20 @@ async fn groups_are_found_where_they_are() {
     let mut client = node.connect().await;
     let here = node.broker.node_id().0;
     for version in 0..=3 {
-        let request = FindCoordinatorRequest { key: "g".into(), ..Default::default() };
+        let request = FindCoordinatorRequest {
+            key: "g".into(),
+            ..Default::default()
+        };
         let answer = client.call(version, &request).await;
-        assert_eq!((answer.error_code, answer.node_id), (0, here), "version {version}");
-        assert_eq!((&*answer.host, answer.port), ("127.0.0.1", i32::from(node.address.port())));
+        assert_eq!(
+            (answer.error_code, answer.node_id),
+            (0, here),
+            "version {version}"
+        );
+        assert_eq!(
+            (&*answer.host, answer.port),
+            ("127.0.0.1", i32::from(node.address.port()))
+        );
     }
 
     let keys = |key_type| FindCoordinatorRequest {
@@ -380,21 +453,42 @@ async fn groups_are_found_where_they_are() {
 
     for version in 4..=6 {
         let answer = client.call(version, &keys(0)).await;
-        let told: Vec<_> =
-            answer.coordinators.iter().map(|c| (&*c.key, c.error_code, c.node_id)).collect();
+        let told: Vec<_> = answer
+            .coordinators
+            .iter()
+            .map(|c| (&*c.key, c.error_code, c.node_id))
+            .collect();
         assert_eq!(told, [("one", 0, here), ("", 0, here)], "version {version}");
 
         let answer = client.call(version, &keys(1)).await;
-        assert_eq!(answer.coordinators[0].node_id, here, "of a transactional id");
-        for (key_type, error) in [(2, ErrorCode::InvalidRequest), (5, ErrorCode::InvalidRequest)] {
+        assert_eq!(
+            answer.coordinators[0].node_id, here,
+            "of a transactional id"
+        );
+        for (key_type, error) in [
+            (2, ErrorCode::InvalidRequest),
+            (5, ErrorCode::InvalidRequest),
+        ] {
             let answer = client.call(version, &keys(key_type)).await;
             let refused = &answer.coordinators[0];
-            assert_eq!(refused.error_code, error.number(), "type {key_type} version {version}");
-            assert_eq!((refused.node_id, &*refused.host, refused.port), (-1, "", -1));
+            assert_eq!(
+                refused.error_code,
+                error.number(),
+                "type {key_type} version {version}"
+            );
+            assert_eq!(
+                (refused.node_id, &*refused.host, refused.port),
+                (-1, "", -1)
+            );
             assert!(refused.error_message.is_some());
         }
     }
-    assert!(node.broker.image().topic("__consumer_offsets").is_some_and(|topic| topic.internal));
+    assert!(
+        node.broker
+            .image()
+            .topic("__consumer_offsets")
+            .is_some_and(|topic| topic.internal)
+    );
 }
 
 #[tokio::test]
@@ -405,14 +499,24 @@ async fn a_group_that_is_not_there_is_dead_and_later_not_found() {
     for version in 0..=6 {
         let described = describe(&mut client, version, "nobody").await;
         assert_eq!(described.group_state, "Dead", "version {version}");
-        let error = if version < 6 { ErrorCode::None } else { ErrorCode::GroupIdNotFound };
+        let error = if version < 6 {
+            ErrorCode::None
+        } else {
+            ErrorCode::GroupIdNotFound
+        };
         assert_eq!(described.error_code, error.number(), "version {version}");
         let operations = if version < 3 { i32::MIN } else { 3400 };
-        assert_eq!(described.authorized_operations, operations, "version {version}");
+        assert_eq!(
+            described.authorized_operations, operations,
+            "version {version}"
+        );
     }
 
     let described = describe(&mut client, 6, "nobody").await;
-    assert_eq!(described.error_message.as_deref(), Some("Group nobody not found."));
+    assert_eq!(
+        described.error_message.as_deref(),
+        Some("Group nobody not found.")
+    );
 }
 
 #[tokio::test]
@@ -424,13 +528,24 @@ async fn groups_are_listed_and_filtered() {
 
     let member = joined(&mut client, 5, "members").await;
     synced(&mut client, 3, "members", &member).await;
-    client.call(6, &commit("offsets only", "t", &[(0, 1)])).await;
+    client
+        .call(6, &commit("offsets only", "t", &[(0, 1)]))
+        .await;
     for version in 0..=5 {
-        let mut groups = client.call(version, &ListGroupsRequest::default()).await.groups;
+        let mut groups = client
+            .call(version, &ListGroupsRequest::default())
+            .await
+            .groups;
         groups.sort_by(|left, right| left.group_id.cmp(&right.group_id));
-        let told: Vec<_> =
-            groups.iter().map(|group| (&*group.group_id, &*group.protocol_type)).collect();
-        assert_eq!(told, [("members", "consumer"), ("offsets only", "")], "version {version}");
+        let told: Vec<_> = groups
+            .iter()
+            .map(|group| (&*group.group_id, &*group.protocol_type))
+            .collect();
+        assert_eq!(
+            told,
+            [("members", "consumer"), ("offsets only", "")],
+            "version {version}"
+        );
         let state = if version >= 4 { "Stable" } else { "" };
         assert_eq!(groups[0].group_state, state, "version {version}");
         let group_type = if version >= 5 { "classic" } else { "" };
@@ -464,7 +579,9 @@ async fn groups_and_offsets_are_deleted() {
             name: name.into(),
             partitions: numbers
                 .iter()
-                .map(|number| OffsetDeleteRequestPartition { partition_index: *number })
+                .map(|number| OffsetDeleteRequestPartition {
+                    partition_index: *number,
+                })
                 .collect(),
         };
         OffsetDeleteRequest {
@@ -478,17 +595,26 @@ async fn groups_and_offsets_are_deleted() {
         .topics
         .iter()
         .flat_map(|topic| {
-            topic.partitions.iter().map(|p| (&*topic.name, p.partition_index, p.error_code))
+            topic
+                .partitions
+                .iter()
+                .map(|p| (&*topic.name, p.partition_index, p.error_code))
         })
         .collect();
     told.sort_unstable();
     assert_eq!(told, [("nope", 0, 3), ("t", 0, 0), ("t", 9, 3)]);
     assert_eq!(stored(&mut client, 7, "g", "t", 0).await.0, -1);
     assert_eq!(stored(&mut client, 7, "g", "t", 1).await.0, 2);
-    for (group, error) in [("nobody", ErrorCode::GroupIdNotFound), ("", ErrorCode::InvalidGroupId)]
-    {
+    for (group, error) in [
+        ("nobody", ErrorCode::GroupIdNotFound),
+        ("", ErrorCode::InvalidGroupId),
+    ] {
         let answer = client.call(0, &forget(group)).await;
-        assert_eq!((answer.error_code, answer.topics.len()), (error.number(), 0), "{group:?}");
+        assert_eq!(
+            (answer.error_code, answer.topics.len()),
+            (error.number(), 0),
+            "{group:?}"
+        );
     }
 
     let member = joined(&mut client, 5, "busy").await;
@@ -496,13 +622,22 @@ async fn groups_and_offsets_are_deleted() {
     let names = ["g", "nobody", "busy", "nobody"];
     for version in 0..=2 {
         client.call(6, &commit("g", "t", &[(0, 1)])).await;
-        let request = DeleteGroupsRequest { groups_names: names.map(Str::from_static).to_vec() };
+        let request = DeleteGroupsRequest {
+            groups_names: names.map(Str::from_static).to_vec(),
+        };
         let answer = client.call(version, &request).await;
-        let told: Vec<_> =
-            answer.results.iter().map(|told| (&*told.group_id, told.error_code)).collect();
+        let told: Vec<_> = answer
+            .results
+            .iter()
+            .map(|told| (&*told.group_id, told.error_code))
+            .collect();
         let not_found = ErrorCode::GroupIdNotFound.number();
         let non_empty = ErrorCode::NonEmptyGroup.number();
-        assert_eq!(told, [("g", 0), ("nobody", not_found), ("busy", non_empty)], "{version}");
+        assert_eq!(
+            told,
+            [("g", 0), ("nobody", not_found), ("busy", non_empty)],
+            "{version}"
+        );
         assert_eq!(stored(&mut client, 7, "g", "t", 0).await.0, -1);
     }
 }
@@ -513,7 +648,10 @@ async fn offsets_that_cannot_be_read_are_not_taken_for_none() {
     let mut client = node.connect().await;
     // Nobody has asked for a coordinator yet, so there is none.
     for version in 1..=7 {
-        let topic = OffsetFetchRequestTopic { name: "t".into(), partition_indexes: vec![0] };
+        let topic = OffsetFetchRequestTopic {
+            name: "t".into(),
+            partition_indexes: vec![0],
+        };
         let request = OffsetFetchRequest {
             group_id: "g".into(),
             topics: Some(vec![topic]),
@@ -522,7 +660,11 @@ async fn offsets_that_cannot_be_read_are_not_taken_for_none() {
         let answer = client.call(version, &request).await;
         let partition = &answer.topics[0].partitions[0];
         let error = ErrorCode::NotCoordinator.number();
-        assert_eq!((partition.error_code, partition.committed_offset), (error, -1), "{version}");
+        assert_eq!(
+            (partition.error_code, partition.committed_offset),
+            (error, -1),
+            "{version}"
+        );
         assert!(version < 2 || answer.error_code == error, "{version}");
     }
 }

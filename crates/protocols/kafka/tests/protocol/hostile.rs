@@ -19,7 +19,10 @@ async fn expect_unharmed(node: &Node) {
         }
         env::clock::sleep(Duration::from_millis(5)).await;
     }
-    panic!("{} bytes of the budget are held by nobody", budget.total() - budget.free_bytes());
+    panic!(
+        "{} bytes of the budget are held by nobody",
+        budget.total() - budget.free_bytes()
+    );
 }
 
 #[tokio::test]
@@ -29,7 +32,9 @@ async fn a_frame_of_an_impossible_length_closes_the_connection() {
     for length in [i32::MAX, limit + 1, -1, i32::MIN, 0] {
         let mut client = node.connect().await;
         client.write(&length.to_be_bytes()).await;
-        client.expect_closed(&format!("a frame of {length} bytes")).await;
+        client
+            .expect_closed(&format!("a frame of {length} bytes"))
+            .await;
     }
     expect_unharmed(&node).await;
 }
@@ -51,7 +56,10 @@ async fn a_large_frame_that_does_not_come_holds_no_memory() {
     client.call(9, &MetadataRequest::default()).await;
     let budget = node.broker.budget();
     let held = budget.total() - budget.free_bytes();
-    assert!(held <= 100 * 64 * 1024, "{held} bytes are held for what was only declared");
+    assert!(
+        held <= 100 * 64 * 1024,
+        "{held} bytes are held for what was only declared"
+    );
 
     drop(clients);
     drop(client);
@@ -131,7 +139,10 @@ async fn connections_over_the_limit_are_closed_and_room_comes_back() {
     }
 
     assert_eq!(node.server.connections(), 3);
-    node.connect().await.expect_closed("one connection too many").await;
+    node.connect()
+        .await
+        .expect_closed("one connection too many")
+        .await;
     clients.pop();
     for _ in 0..200 {
         if node.server.connections() == 2 {
@@ -139,5 +150,8 @@ async fn connections_over_the_limit_are_closed_and_room_comes_back() {
         }
         env::clock::sleep(Duration::from_millis(5)).await;
     }
-    node.connect().await.call(0, &MetadataRequest::default()).await;
+    node.connect()
+        .await
+        .call(0, &MetadataRequest::default())
+        .await;
 }

@@ -16,17 +16,34 @@ use crate::node::{
 const FLAGS: [&str; 1] = ["log.dirs=/a,/b"];
 
 async fn described(client: &mut Client, topic: &str) -> Vec<MetadataResponsePartition> {
-    let all = client.call(9, &MetadataRequest { topics: None, ..Default::default() }).await;
-    let topic = all.topics.into_iter().find(|it| it.name.as_deref() == Some(topic));
+    let all = client
+        .call(
+            9,
+            &MetadataRequest {
+                topics: None,
+                ..Default::default()
+            },
+        )
+        .await;
+    let topic = all
+        .topics
+        .into_iter()
+        .find(|it| it.name.as_deref() == Some(topic));
     topic.expect("the topic is listed").partitions
 }
 
 /// Each log directory with its error and its number of partitions of `topic`.
 async fn log_dirs(client: &mut Client, topic: &str) -> Vec<(String, i16, usize)> {
-    let answer = client.call(4, &DescribeLogDirsRequest { topics: None }).await;
+    let answer = client
+        .call(4, &DescribeLogDirsRequest { topics: None })
+        .await;
     let dirs = answer.results.iter().map(|dir| {
         let found = dir.topics.iter().find(|it| &*it.name == topic);
-        (dir.log_dir.to_string(), dir.error_code, found.map_or(0, |it| it.partitions.len()))
+        (
+            dir.log_dir.to_string(),
+            dir.error_code,
+            found.map_or(0, |it| it.partitions.len()),
+        )
     });
     dirs.collect()
 }
@@ -38,9 +55,14 @@ async fn produced(client: &mut Client, partition: i32) -> i16 {
 }
 
 async fn fetched(client: &mut Client, partition: i32) -> (i16, usize) {
-    let answer = client.call(FETCH_BY_NAME, &fetch_request("t", partition, 0)).await;
+    let answer = client
+        .call(FETCH_BY_NAME, &fetch_request("t", partition, 0))
+        .await;
     let partition = &answer.responses[0].partitions[0];
-    let bytes = partition.records.as_ref().map_or(0, |records| records.len());
+    let bytes = partition
+        .records
+        .as_ref()
+        .map_or(0, |records| records.len());
     (partition.error_code, bytes)
 }
 
@@ -52,10 +74,16 @@ async fn a_failed_log_directory_is_told_and_the_others_are_served() {
     client.create("t", 2).await;
     client.find_group("g").await;
     // Find the partition in /b: each log directory also has one of the offsets topic.
-    let answer = client.call(4, &DescribeLogDirsRequest { topics: None }).await;
+    let answer = client
+        .call(4, &DescribeLogDirsRequest { topics: None })
+        .await;
     let second = &answer.results[1];
     assert_eq!(&*second.log_dir, "/b");
-    let in_b = second.topics.iter().find(|it| &*it.name == "t").expect("it has one");
+    let in_b = second
+        .topics
+        .iter()
+        .find(|it| &*it.name == "t")
+        .expect("it has one");
     let in_b = in_b.partitions[0].partition_index;
     let in_a = 1 - in_b;
     for partition in [in_a, in_b] {
@@ -71,7 +99,11 @@ async fn a_failed_log_directory_is_told_and_the_others_are_served() {
     let (error, bytes) = fetched(&mut client, in_b).await;
     assert!(error == 0 && bytes > 0, "{error}, {bytes} bytes");
     for shown in described(&mut client, "t").await {
-        let offline: &[i32] = if shown.partition_index == in_b { &[1] } else { &[] };
+        let offline: &[i32] = if shown.partition_index == in_b {
+            &[1]
+        } else {
+            &[]
+        };
         assert_eq!((shown.error_code, shown.leader_id), (0, 1), "{shown:?}");
         assert_eq!(shown.offline_replicas, offline, "{shown:?}");
     }
@@ -79,11 +111,17 @@ async fn a_failed_log_directory_is_told_and_the_others_are_served() {
     assert_eq!(log_dirs(&mut client, "t").await, failed);
 
     // /b is missing at the next start.
-    let sim = Sim { disk: node.sim.disk.clone(), ..Sim::new(8) };
+    let sim = Sim {
+        disk: node.sim.disk.clone(),
+        ..Sim::new(8)
+    };
     node.server.stop().await;
     node.broker.stop().await;
     sim.disk.crash(CrashLoss::Everything);
-    sim.env().disk.rename(Path::new("/b"), Path::new("/away")).expect("moved");
+    sim.env()
+        .disk
+        .rename(Path::new("/b"), Path::new("/away"))
+        .expect("moved");
     let node = Node::on(sim, &FLAGS).await;
     let mut client = node.connect().await;
     assert_eq!(produced(&mut client, in_b).await, storage_error);
@@ -105,7 +143,16 @@ async fn a_failed_log_directory_is_told_and_the_others_are_served() {
     };
     let found = client.call(4, &request).await.coordinators;
     let unavailable = ErrorCode::CoordinatorNotAvailable.number();
-    let without = found.iter().filter(|it| it.error_code == unavailable).count();
-    let with = found.iter().filter(|it| it.error_code == 0 && it.node_id == 1).count();
-    assert!(without > 0 && with > 0 && without + with == 20, "{with} have one, {without} not");
+    let without = found
+        .iter()
+        .filter(|it| it.error_code == unavailable)
+        .count();
+    let with = found
+        .iter()
+        .filter(|it| it.error_code == 0 && it.node_id == 1)
+        .count();
+    assert!(
+        without > 0 && with > 0 && without + with == 20,
+        "{with} have one, {without} not"
+    );
 }

@@ -54,11 +54,18 @@ async fn a_pattern_matches_the_topics_of_users() {
         ..consumer_join()
     };
     let refused = client.call(1, &join("(")).await;
-    assert_eq!(refused.error_code, ErrorCode::InvalidRegularExpression.number());
+    assert_eq!(
+        refused.error_code,
+        ErrorCode::InvalidRegularExpression.number()
+    );
     let joined = client.call(1, &join(".*")).await;
     let assigned = joined.assignment.expect("an assignment").topic_partitions;
     assert_eq!(
-        (assigned.len(), assigned[0].topic_id, &*assigned[0].partitions),
+        (
+            assigned.len(),
+            assigned[0].topic_id,
+            &*assigned[0].partitions
+        ),
         (1, topic, &[0, 1][..])
     );
 
@@ -67,8 +74,14 @@ async fn a_pattern_matches_the_topics_of_users() {
         ..Default::default()
     };
     let groups = client.call(1, &describe).await.groups;
-    assert_eq!((&*groups[0].group_state, &*groups[0].assignor_name), ("Stable", "uniform"));
-    assert_eq!(groups[0].members[0].target_assignment.topic_partitions[0].topic_name, "t");
+    assert_eq!(
+        (&*groups[0].group_state, &*groups[0].assignor_name),
+        ("Stable", "uniform")
+    );
+    assert_eq!(
+        groups[0].members[0].target_assignment.topic_partitions[0].topic_name,
+        "t"
+    );
     assert_eq!(groups[1].error_code, ErrorCode::GroupIdNotFound.number());
 
     for (behind, error) in [(0, ErrorCode::None), (1, ErrorCode::StaleMemberEpoch)] {
@@ -78,8 +91,14 @@ async fn a_pattern_matches_the_topics_of_users() {
             member_epoch: joined.member_epoch - behind,
             topics: None,
         };
-        let fetch = OffsetFetchRequest { groups: vec![group], ..Default::default() };
-        assert_eq!(client.call(9, &fetch).await.groups[0].error_code, error.number());
+        let fetch = OffsetFetchRequest {
+            groups: vec![group],
+            ..Default::default()
+        };
+        assert_eq!(
+            client.call(9, &fetch).await.groups[0].error_code,
+            error.number()
+        );
     }
 }
 
@@ -96,7 +115,10 @@ async fn version_0_gets_a_member_id_and_the_settings_of_its_group() {
         resource_name: "g".into(),
         configs: vec![setting],
     };
-    let alter = IncrementalAlterConfigsRequest { resources: vec![group], validate_only: false };
+    let alter = IncrementalAlterConfigsRequest {
+        resources: vec![group],
+        validate_only: false,
+    };
     assert_eq!(client.call(1, &alter).await.responses[0].error_code, 0);
     assert_eq!(
         client.call(1, &consumer_join()).await.error_code,
@@ -117,25 +139,58 @@ async fn a_share_group_is_listed_described_and_deleted() {
         subscribed_topic_names: Some(vec!["t".into()]),
         ..Default::default()
     };
-    let assigned = client.call(1, &join).await.assignment.expect("an assignment");
+    let assigned = client
+        .call(1, &join)
+        .await
+        .assignment
+        .expect("an assignment");
     assert_eq!(assigned.topic_partitions[0].topic_id, topic);
-    let list = ListGroupsRequest { types_filter: vec!["Share".into()], ..Default::default() };
+    let list = ListGroupsRequest {
+        types_filter: vec!["Share".into()],
+        ..Default::default()
+    };
     assert_eq!(client.call(5, &list).await.groups[0].protocol_type, "share");
-    let describe = ShareGroupDescribeRequest { group_ids: vec!["g".into()], ..Default::default() };
+    let describe = ShareGroupDescribeRequest {
+        group_ids: vec!["g".into()],
+        ..Default::default()
+    };
     let group = client.call(1, &describe).await.groups.remove(0);
-    assert_eq!(group.members[0].assignment.topic_partitions[0].partitions, [0, 1]);
+    assert_eq!(
+        group.members[0].assignment.topic_partitions[0].partitions,
+        [0, 1]
+    );
 
-    let delete = DeleteGroupsRequest { groups_names: vec!["g".into()] };
+    let delete = DeleteGroupsRequest {
+        groups_names: vec!["g".into()],
+    };
     let refused = client.call(3, &delete).await.results.remove(0);
-    assert_eq!(refused.error_message.as_deref(), Some("the group still has members"));
-    client.call(1, &ShareGroupHeartbeatRequest { member_epoch: -1, ..join }).await;
+    assert_eq!(
+        refused.error_message.as_deref(),
+        Some("the group still has members")
+    );
+    client
+        .call(
+            1,
+            &ShareGroupHeartbeatRequest {
+                member_epoch: -1,
+                ..join
+            },
+        )
+        .await;
     assert_eq!(client.call(3, &delete).await.results[0].error_code, 0);
     assert_eq!(client.call(5, &list).await.groups, []);
 }
 
 fn streams_join(changelog: &str, policy: &str) -> StreamsGroupHeartbeatRequest {
-    let topic_configs = vec![KeyValue { key: "cleanup.policy".into(), value: policy.into() }];
-    let changelog = TopicInfo { name: changelog.into(), topic_configs, ..Default::default() };
+    let topic_configs = vec![KeyValue {
+        key: "cleanup.policy".into(),
+        value: policy.into(),
+    }];
+    let changelog = TopicInfo {
+        name: changelog.into(),
+        topic_configs,
+        ..Default::default()
+    };
     let counting = Subtopology {
         subtopology_id: "0".into(),
         source_topics: vec!["t".into()],
@@ -147,12 +202,18 @@ fn streams_join(changelog: &str, policy: &str) -> StreamsGroupHeartbeatRequest {
         group_id: "g".into(),
         member_id: "m".into(),
         rebalance_timeout_ms: 60_000,
-        topology: Some(Topology { epoch: 0, subtopologies: vec![counting] }),
+        topology: Some(Topology {
+            epoch: 0,
+            subtopologies: vec![counting],
+        }),
         active_tasks: Some(Vec::new()),
         standby_tasks: Some(Vec::new()),
         warmup_tasks: Some(Vec::new()),
         process_id: Some("p".into()),
-        user_endpoint: Some(Endpoint { host: "app".into(), port: 80 }),
+        user_endpoint: Some(Endpoint {
+            host: "app".into(),
+            port: 80,
+        }),
         ..Default::default()
     }
 }
@@ -186,16 +247,34 @@ async fn a_streams_group_gets_its_internal_topics_and_then_its_tasks() {
         ..Default::default()
     };
     let group = client.call(1, &describe).await.groups.remove(0);
-    assert_eq!((&*group.group_state, group.topology_description_status), ("Stable", 1));
-    let parts = group.topology.and_then(|topology| topology.subtopologies).expect("a topology");
+    assert_eq!(
+        (&*group.group_state, group.topology_description_status),
+        ("Stable", 1)
+    );
+    let parts = group
+        .topology
+        .and_then(|topology| topology.subtopologies)
+        .expect("a topology");
     assert_eq!(parts[0].state_changelog_topics[0].partitions, 2);
 }
 
 #[tokio::test]
 async fn a_streams_member_learns_why_a_topic_is_not_created() {
     let (_node, mut client, _) = start().await;
-    let refused = client.call(0, &streams_join("__consumer_offsets", "compact")).await;
-    assert_eq!(refused.error_code, ErrorCode::StreamsInvalidTopology.number());
-    let status = client.call(0, &streams_join("counts", "shred")).await.status.expect("a status");
-    assert!(status[0].status_detail.contains("cleanup.policy"), "{status:?}");
+    let refused = client
+        .call(0, &streams_join("__consumer_offsets", "compact"))
+        .await;
+    assert_eq!(
+        refused.error_code,
+        ErrorCode::StreamsInvalidTopology.number()
+    );
+    let status = client
+        .call(0, &streams_join("counts", "shred"))
+        .await
+        .status
+        .expect("a status");
+    assert!(
+        status[0].status_detail.contains("cleanup.policy"),
+        "{status:?}"
+    );
 }

@@ -66,19 +66,38 @@ impl Node {
             security: SecurityProtocol::Plaintext,
         };
 
-        let starting =
-            Broker::prepare_start(env, config, vec![endpoint]).await.expect("the metadata opens");
+        let starting = Broker::prepare_start(env, config, vec![endpoint])
+            .await
+            .expect("the metadata opens");
         let startup_server = StartupServer::open(&starting.starting_node(), listener);
         let broker = starting.finish().await.expect("the broker starts");
-        let listener = startup_server.close().await.expect("the listener comes back");
+        let listener = startup_server
+            .close()
+            .await
+            .expect("the listener comes back");
         let server = Server::new(broker.clone());
         server.listen(listener);
-        Node { sim, broker, server, address }
+        Node {
+            sim,
+            broker,
+            server,
+            address,
+        }
     }
 
     pub async fn connect(&self) -> Client {
-        let stream = self.sim.env().net.connect(self.address).await.expect("a connection");
-        Client { stream, id: "test", correlation: 0 }
+        let stream = self
+            .sim
+            .env()
+            .net
+            .connect(self.address)
+            .await
+            .expect("a connection");
+        Client {
+            stream,
+            id: "test",
+            correlation: 0,
+        }
     }
 }
 
@@ -100,18 +119,27 @@ impl Client {
         self.correlation += 1;
         let encoded = frame::encode_request(version, self.correlation, Some(self.id), request)
             .unwrap_or_else(|error| panic!("{} {version}: {error}", R::NAME));
-        self.write(&encoded.to_bytes().expect("a request is in memory")).await;
+        self.write(&encoded.to_bytes().expect("a request is in memory"))
+            .await;
         self.correlation
     }
 
     /// Receives the response to a request.
     pub async fn receive<R: Request>(&mut self, version: i16, correlation: i32) -> R::Response {
         let Some(frame) = self.frame().await else {
-            panic!("{} {version}: the connection was closed instead of answered", R::NAME)
+            panic!(
+                "{} {version}: the connection was closed instead of answered",
+                R::NAME
+            )
         };
         match frame::decode_response::<R::Response>(frame, version) {
             Ok((answered, response)) => {
-                assert_eq!(answered, correlation, "{} {version}: answers out of order", R::NAME);
+                assert_eq!(
+                    answered,
+                    correlation,
+                    "{} {version}: answers out of order",
+                    R::NAME
+                );
                 response
             }
             Err(error) => panic!("{} {version}: the answer is malformed: {error}", R::NAME),
@@ -143,7 +171,10 @@ impl Client {
     /// Checks that the broker closes the connection without a response.
     pub async fn expect_closed(&mut self, why: &str) {
         let frame = self.frame().await;
-        assert!(frame.is_none(), "{why}: answered {frame:?} instead of closed");
+        assert!(
+            frame.is_none(),
+            "{why}: answered {frame:?} instead of closed"
+        );
     }
 
     pub async fn create(&mut self, name: &str, partitions: i32) -> uuid::Uuid {
@@ -171,7 +202,10 @@ impl Client {
             ..CreatableTopic::default()
         };
 
-        let request = CreateTopicsRequest { topics: vec![topic], ..CreateTopicsRequest::default() };
+        let request = CreateTopicsRequest {
+            topics: vec![topic],
+            ..CreateTopicsRequest::default()
+        };
         let response = self.call(7, &request).await;
         let created = &response.topics[0];
         assert_eq!(created.error_code, 0, "{name}: {:?}", created.error_message);
@@ -183,7 +217,11 @@ impl Client {
         let request = produce_request(topic, partition, batch(values));
         let response = self.call(PRODUCE_BY_NAME, &request).await;
         let partition = &response.responses[0].partition_responses[0];
-        assert_eq!(partition.error_code, 0, "{topic}: {:?}", partition.error_message);
+        assert_eq!(
+            partition.error_code, 0,
+            "{topic}: {:?}",
+            partition.error_message
+        );
         partition.base_offset
     }
 
@@ -194,7 +232,11 @@ impl Client {
             ..FindCoordinatorRequest::default()
         };
         let response = self.call(4, &request).await;
-        assert_eq!(response.coordinators[0].error_code, 0, "{:?}", response.coordinators[0]);
+        assert_eq!(
+            response.coordinators[0].error_code, 0,
+            "{:?}",
+            response.coordinators[0]
+        );
 
         // Wait for all groups, as the test may use others too.
         let list = wire::messages::list_groups::ListGroupsRequest::default();
@@ -210,7 +252,12 @@ impl Client {
 
 /// A batch with a record for each value.
 pub fn batch(values: &[&str]) -> Bytes {
-    batch_at(&values.iter().map(|value| (1_767_225_600_000, *value)).collect::<Vec<_>>())
+    batch_at(
+        &values
+            .iter()
+            .map(|value| (1_767_225_600_000, *value))
+            .collect::<Vec<_>>(),
+    )
 }
 
 /// A batch with a record for each time and value.
@@ -224,7 +271,10 @@ pub fn batch_at(records: &[(i64, &str)]) -> Bytes {
 
 /// A request to produce one batch with acks=all.
 pub fn produce_request(topic: &str, partition: i32, batch: Bytes) -> ProduceRequest {
-    let data = PartitionProduceData { index: partition, records: Some(batch) };
+    let data = PartitionProduceData {
+        index: partition,
+        records: Some(batch),
+    };
     let topic = TopicProduceData {
         name: Str::from(topic),
         partition_data: vec![data],
@@ -246,8 +296,11 @@ pub fn fetch_request(topic: &str, partition: i32, offset: i64) -> FetchRequest {
         partition_max_bytes: 1 << 20,
         ..FetchPartition::default()
     };
-    let topic =
-        FetchTopic { topic: Str::from(topic), partitions: vec![wanted], ..FetchTopic::default() };
+    let topic = FetchTopic {
+        topic: Str::from(topic),
+        partitions: vec![wanted],
+        ..FetchTopic::default()
+    };
     FetchRequest {
         max_bytes: 1 << 20,
         session_epoch: -1,
@@ -271,7 +324,10 @@ pub fn raw(key: i16, version: i16, body: &[u8]) -> Vec<u8> {
     }
 
     frame.extend_from_slice(body);
-    let mut framed = i32::try_from(frame.len()).expect("short").to_be_bytes().to_vec();
+    let mut framed = i32::try_from(frame.len())
+        .expect("short")
+        .to_be_bytes()
+        .to_vec();
     framed.extend_from_slice(&frame);
     framed
 }

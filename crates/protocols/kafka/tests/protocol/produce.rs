@@ -36,13 +36,21 @@ async fn the_timeout_is_not_for_the_disk_of_the_broker() {
         hold_sync_under(&node.sim.disk, "/data/t-0", held);
         // Too large for the journal, so the broker syncs the segment.
         let large = batch(&[&"large".repeat(100_000)]);
-        let request = ProduceRequest { timeout_ms, ..produce_request("t", 0, large) };
+        let request = ProduceRequest {
+            timeout_ms,
+            ..produce_request("t", 0, large)
+        };
         let sent = client.send(PRODUCE_BY_NAME, &request).await;
         let early = env::clock::timeout(Duration::from_millis(50), client.frame()).await;
-        assert!(early.is_none(), "answered before the records are on stable storage: {early:?}");
+        assert!(
+            early.is_none(),
+            "answered before the records are on stable storage: {early:?}"
+        );
 
         drop(release);
-        let answer = client.receive::<ProduceRequest>(PRODUCE_BY_NAME, sent).await;
+        let answer = client
+            .receive::<ProduceRequest>(PRODUCE_BY_NAME, sent)
+            .await;
         let stored = &answer.responses[0].partition_responses[0];
         assert_eq!(stored.error_code, 0, "timeout {timeout_ms} ms");
         assert_eq!(stored.base_offset, i64::try_from(offset).unwrap());
@@ -54,9 +62,14 @@ async fn the_producer_ids_of_gateways_are_refused() {
     let node = Node::start().await;
     let mut client = node.connect().await;
     client.create("t", 1).await;
-    for id in [ProducerId::for_gateway(0), ProducerId::for_idempotency_key([0xff; 8])] {
+    for id in [
+        ProducerId::for_gateway(0),
+        ProducerId::for_idempotency_key([0xff; 8]),
+    ] {
         let forged = records::batch::with_producer(&batch(&["x"]), id, ProducerEpoch(0), 0);
-        let answer = client.call(3, &produce_request("t", 0, forged.unwrap())).await;
+        let answer = client
+            .call(3, &produce_request("t", 0, forged.unwrap()))
+            .await;
         let code = answer.responses[0].partition_responses[0].error_code;
         assert_eq!(code, ErrorCode::InvalidRecord.number());
     }
@@ -68,13 +81,16 @@ async fn a_transactional_batch_needs_a_transactional_id() {
     let mut client = node.connect().await;
     client.create("t", 2).await;
     let producer = (ProducerId(5), ProducerEpoch(0));
-    let mut transactional =
-        BatchBuilder::new(Codec::None).producer(producer.0, producer.1, 0).transactional();
+    let mut transactional = BatchBuilder::new(Codec::None)
+        .producer(producer.0, producer.1, 0)
+        .transactional();
     transactional.push(Timestamp(1), None, Some(b"x"), &[]);
 
     let records = Some(transactional.build().expect("a batch"));
     let mut request = produce_request("t", 0, batch(&["not part of a transaction"]));
-    request.topic_data[0].partition_data.push(PartitionProduceData { index: 1, records });
+    request.topic_data[0]
+        .partition_data
+        .push(PartitionProduceData { index: 1, records });
     for version in [3, PRODUCE_BY_NAME] {
         let answer = client.call(version, &request).await;
         for refused in &answer.responses[0].partition_responses {
@@ -84,7 +100,9 @@ async fn a_transactional_batch_needs_a_transactional_id() {
     }
 
     // With acks=0 there is no response: the next one belongs to the next request.
-    client.send(PRODUCE_BY_NAME, &ProduceRequest { acks: 0, ..request }).await;
+    client
+        .send(PRODUCE_BY_NAME, &ProduceRequest { acks: 0, ..request })
+        .await;
     assert_eq!(client.produce("t", 0, &["first"]).await, 0);
 }
 

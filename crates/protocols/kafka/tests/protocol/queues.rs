@@ -29,8 +29,15 @@ async fn members_get_different_records_and_released_ones_come_again() {
     assert_eq!(ranges(&first), [(0, 2, 1)], "the whole batch");
     assert_eq!(values(Some(&first.records)), ["a", "b", "c"]);
     assert_eq!(values(Some(&two.fetch(9).await.records)), [&large, "e"]);
-    assert_eq!(two.settle(2, 3, &[ACCEPT]).await, ErrorCode::InvalidRecordState);
-    assert_eq!(two.settle(3, 4, &[ACCEPT]).await, ErrorCode::None, "nothing was changed");
+    assert_eq!(
+        two.settle(2, 3, &[ACCEPT]).await,
+        ErrorCode::InvalidRecordState
+    );
+    assert_eq!(
+        two.settle(3, 4, &[ACCEPT]).await,
+        ErrorCode::None,
+        "nothing was changed"
+    );
 
     let (again, settled) =
         tokio::join!(two.acquire(9), one.settle(0, 2, &[ACCEPT, RELEASE, REJECT]));
@@ -43,8 +50,14 @@ async fn the_record_limit_and_the_limit_on_locks_split_a_batch() {
     let mut bench = Bench::new(&[("share.partition.max.record.locks", "100")]).await;
     bench.produce(&[&["x"; 150]]).await;
     let mut member = bench.member("one").await;
-    let strict = ShareFetchRequest { share_acquire_mode: 1, ..member.request(7) };
-    assert_eq!(ranges(&member.send(&strict).await.responses[0].partitions[0]), [(0, 6, 1)]);
+    let strict = ShareFetchRequest {
+        share_acquire_mode: 1,
+        ..member.request(7)
+    };
+    assert_eq!(
+        ranges(&member.send(&strict).await.responses[0].partitions[0]),
+        [(0, 6, 1)]
+    );
     assert_eq!(member.acquire(500).await, [(7, 99, 1)]);
     member.gets_nothing().await;
     member.settle(50, 59, &[ACCEPT]).await;
@@ -56,15 +69,32 @@ async fn a_fetch_keeps_to_its_byte_limits() {
     let mut bench = Bench::new(&[]).await;
     bench.produce(&[&["a"], &["b"]]).await;
     let mut member = bench.member("one").await;
-    let nothing = ShareFetchRequest { max_bytes: 0, max_wait_ms: 200, ..member.request(9) };
-    assert_eq!(ranges(&member.send(&nothing).await.responses[0].partitions[0]), []);
+    let nothing = ShareFetchRequest {
+        max_bytes: 0,
+        max_wait_ms: 200,
+        ..member.request(9)
+    };
+    assert_eq!(
+        ranges(&member.send(&nothing).await.responses[0].partitions[0]),
+        []
+    );
 
-    let small = ShareFetchRequest { max_bytes: 1, ..member.request(9) };
-    assert_eq!(ranges(&member.send(&small).await.responses[0].partitions[0]), [(0, 0, 1)]);
-    let patient = ShareFetchRequest { min_bytes: 500, ..member.request(9) };
+    let small = ShareFetchRequest {
+        max_bytes: 1,
+        ..member.request(9)
+    };
+    assert_eq!(
+        ranges(&member.send(&small).await.responses[0].partitions[0]),
+        [(0, 0, 1)]
+    );
+    let patient = ShareFetchRequest {
+        min_bytes: 500,
+        ..member.request(9)
+    };
     let large = "x".repeat(500);
-    let (answer, ()) =
-        tokio::join!(member.send(&patient), async { bench.produce(&[&[&large]]).await });
+    let (answer, ()) = tokio::join!(member.send(&patient), async {
+        bench.produce(&[&[&large]]).await
+    });
     assert_eq!(ranges(&answer.responses[0].partitions[0]), [(1, 2, 1)]);
 }
 
@@ -80,10 +110,18 @@ async fn a_lock_expires_unless_it_is_renewed() {
 
     bench.node.sim.clock.advance(Duration::from_millis(600));
     assert_eq!(other.acquire(9).await, [(1, 1, 2)]);
-    assert_eq!(slow.settle(1, 1, &[ACCEPT]).await, ErrorCode::InvalidRecordState);
+    assert_eq!(
+        slow.settle(1, 1, &[ACCEPT]).await,
+        ErrorCode::InvalidRecordState
+    );
 
-    bench.configure(&[("share.renew.acknowledge.enable", "false")]).await;
-    assert_eq!(slow.settle(0, 0, &[RENEW]).await, ErrorCode::InvalidRecordState);
+    bench
+        .configure(&[("share.renew.acknowledge.enable", "false")])
+        .await;
+    assert_eq!(
+        slow.settle(0, 0, &[RENEW]).await,
+        ErrorCode::InvalidRecordState
+    );
     assert_eq!(slow.settle(0, 0, &[ACCEPT]).await, ErrorCode::None);
 }
 
@@ -133,7 +171,11 @@ async fn sessions_and_acknowledgements_are_checked() {
             max_wait_ms: 0,
             ..member.request(0)
         };
-        assert_eq!(bench.client.call(2, &request).await.error_code, expected.number(), "{name}");
+        assert_eq!(
+            bench.client.call(2, &request).await.error_code,
+            expected.number(),
+            "{name}"
+        );
     }
 
     let invalid: [(i64, i64, &[i8]); 6] = [
@@ -146,10 +188,16 @@ async fn sessions_and_acknowledgements_are_checked() {
     ];
 
     for (first, last, types) in invalid {
-        assert_eq!(member.settle(first, last, types).await, ErrorCode::InvalidRequest);
+        assert_eq!(
+            member.settle(first, last, types).await,
+            ErrorCode::InvalidRequest
+        );
     }
 
-    let forgotten_topics_data = vec![ForgottenTopic { topic_id: bench.topic, partitions: vec![0] }];
+    let forgotten_topics_data = vec![ForgottenTopic {
+        topic_id: bench.topic,
+        partitions: vec![0],
+    }];
     let forget = ShareFetchRequest {
         forgotten_topics_data,
         topics: Vec::new(),
@@ -157,7 +205,11 @@ async fn sessions_and_acknowledgements_are_checked() {
         ..member.request(9)
     };
     assert_eq!(member.send(&forget).await.responses, []);
-    assert_eq!(member.settle(0, 2, &[ACCEPT]).await, ErrorCode::None, "it keeps its records");
+    assert_eq!(
+        member.settle(0, 2, &[ACCEPT]).await,
+        ErrorCode::None,
+        "it keeps its records"
+    );
 }
 
 #[tokio::test]
@@ -174,20 +226,44 @@ async fn the_queue_follows_the_log_start() {
 }
 
 async fn delete_before(bench: &mut Bench, offset: i64) {
-    let partitions = vec![DeleteRecordsPartition { partition_index: 0, offset }];
-    let topics = vec![DeleteRecordsTopic { name: "t".into(), partitions }];
-    let answer = bench.client.call(2, &DeleteRecordsRequest { topics, timeout_ms: 10_000 }).await;
+    let partitions = vec![DeleteRecordsPartition {
+        partition_index: 0,
+        offset,
+    }];
+    let topics = vec![DeleteRecordsTopic {
+        name: "t".into(),
+        partitions,
+    }];
+    let answer = bench
+        .client
+        .call(
+            2,
+            &DeleteRecordsRequest {
+                topics,
+                timeout_ms: 10_000,
+            },
+        )
+        .await;
     assert_eq!(answer.topics[0].partitions[0].low_watermark, offset);
 }
 
 #[tokio::test]
 async fn a_new_group_starts_where_its_setting_says() {
-    for (reset, start) in [("latest", 1), ("by_duration:PT1M", 1), ("by_duration:PT1H", 0)] {
+    for (reset, start) in [
+        ("latest", 1),
+        ("by_duration:PT1M", 1),
+        ("by_duration:PT1H", 0),
+    ] {
         let mut bench = Bench::new(&[("share.auto.offset.reset", reset)]).await;
         bench.produce(&[&["old"]]).await;
         bench.node.sim.clock.advance(Duration::from_secs(120));
         let mut member = bench.member("one").await;
-        member.send(&ShareFetchRequest { max_wait_ms: 0, ..member.request(9) }).await;
+        member
+            .send(&ShareFetchRequest {
+                max_wait_ms: 0,
+                ..member.request(9)
+            })
+            .await;
         bench.reaches(start).await;
     }
 }

@@ -42,7 +42,9 @@ impl Node {
         ];
         let node = Node::with(&[&ours, flags].concat()).await;
         node.change(
-            ["admin", "app"].map(|user| PolicyChange::set_password(user, PASSWORD, user)).concat(),
+            ["admin", "app"]
+                .map(|user| PolicyChange::set_password(user, PASSWORD, user))
+                .concat(),
         )
         .await;
         node
@@ -50,8 +52,12 @@ impl Node {
 
     async fn change(&self, changes: Vec<PolicyChange>) {
         let caller = self.broker.guard().anonymous(Ipv4Addr::LOCALHOST.into());
-        let results =
-            self.broker.accounts().change_policy(&caller, changes).await.expect("a quorum");
+        let results = self
+            .broker
+            .accounts()
+            .change_policy(&caller, changes)
+            .await
+            .expect("a quorum");
         assert!(results.iter().all(Result::is_ok), "{results:?}");
     }
 
@@ -60,20 +66,30 @@ impl Node {
         let policy = self.broker.guard().policy();
         let removals = policy.acls().iter().cloned().map(PolicyChange::RemoveAcl);
         self.change(
-            removals.chain(rules.iter().map(|text| PolicyChange::AddAcl(rule(text)))).collect(),
+            removals
+                .chain(rules.iter().map(|text| PolicyChange::AddAcl(rule(text))))
+                .collect(),
         )
         .await;
     }
 
     async fn connect_as(&self, user: &str) -> Client {
         let mut client = self.connect().await;
-        assert_eq!(client.scram(user, PASSWORD, false).await.error_code, 0, "{user} logs in");
+        assert_eq!(
+            client.scram(user, PASSWORD, false).await.error_code,
+            0,
+            "{user} logs in"
+        );
         client
     }
 
     fn audit_log(&self) -> String {
         self.broker.guard().close();
-        let bytes = self.broker.env().disk.read(Path::new("/data/security/audit.log"), u64::MAX);
+        let bytes = self
+            .broker
+            .env()
+            .disk
+            .read(Path::new("/data/security/audit.log"), u64::MAX);
         String::from_utf8(bytes.expect("an audit log")).expect("text")
     }
 }
@@ -82,10 +98,23 @@ impl Client {
     /// Chooses a mechanism, and sends its first message.
     async fn sasl(&mut self, mechanism: &str, message: String) -> SaslAuthenticateResponse {
         assert_eq!(
-            self.call(1, &SaslHandshakeRequest { mechanism: mechanism.into() }).await.error_code,
+            self.call(
+                1,
+                &SaslHandshakeRequest {
+                    mechanism: mechanism.into()
+                }
+            )
+            .await
+            .error_code,
             0
         );
-        self.call(2, &SaslAuthenticateRequest { auth_bytes: message.into() }).await
+        self.call(
+            2,
+            &SaslAuthenticateRequest {
+                auth_bytes: message.into(),
+            },
+        )
+        .await
     }
 
     async fn scram(
@@ -103,7 +132,9 @@ impl Client {
         );
         self.call(
             2,
-            &SaslAuthenticateRequest { auth_bytes: proof.expect("a challenge").message.into() },
+            &SaslAuthenticateRequest {
+                auth_bytes: proof.expect("a challenge").message.into(),
+            },
         )
         .await
     }

@@ -17,8 +17,14 @@ use crate::node::{Node, batch, fetch_request, produce_request, values};
 const NOBODYS: Uuid = Uuid::from_u128(0x1234);
 
 fn by_id(topic_id: Uuid) -> MetadataRequest {
-    let topic = MetadataRequestTopic { topic_id, name: None };
-    MetadataRequest { topics: Some(vec![topic]), ..MetadataRequest::default() }
+    let topic = MetadataRequestTopic {
+        topic_id,
+        name: None,
+    };
+    MetadataRequest {
+        topics: Some(vec![topic]),
+        ..MetadataRequest::default()
+    }
 }
 
 #[tokio::test]
@@ -27,14 +33,21 @@ async fn metadata_shows_and_takes_ids() {
     let mut client = node.connect().await;
     let id = client.create("named", 1).await;
     for version in 10..=13 {
-        let all = MetadataRequest { topics: None, ..MetadataRequest::default() };
+        let all = MetadataRequest {
+            topics: None,
+            ..MetadataRequest::default()
+        };
         let answer = client.call(version, &all).await;
         assert_eq!(answer.topics[0].topic_id, id, "version {version}");
     }
 
     for version in [12, 13] {
         let answer = client.call(version, &by_id(id)).await;
-        assert_eq!(answer.topics[0].name.as_deref(), Some("named"), "version {version}");
+        assert_eq!(
+            answer.topics[0].name.as_deref(),
+            Some("named"),
+            "version {version}"
+        );
         let answer = client.call(version, &by_id(NOBODYS)).await;
         let unknown = &answer.topics[0];
         assert_eq!(unknown.error_code, ErrorCode::UnknownTopicId.number());
@@ -43,7 +56,11 @@ async fn metadata_shows_and_takes_ids() {
 
     for version in [10, 11] {
         let answer = client.call(version, &by_id(id)).await;
-        assert_eq!(answer.topics[0].error_code, ErrorCode::InvalidRequest.number(), "{version}");
+        assert_eq!(
+            answer.topics[0].error_code,
+            ErrorCode::InvalidRequest.number(),
+            "{version}"
+        );
     }
 }
 
@@ -68,7 +85,11 @@ async fn produce_and_fetch_name_topics_by_id_from_thirteen() {
         let answer = client.call(version, &fetch).await;
         let topic = &answer.responses[0];
         assert_eq!(topic.topic_id, id, "version {version}");
-        assert_eq!(values(topic.partitions[0].records.as_ref()), ["v"], "version {version}");
+        assert_eq!(
+            values(topic.partitions[0].records.as_ref()),
+            ["v"],
+            "version {version}"
+        );
     }
     fetch.topics[0].topic_id = NOBODYS;
     let answer = client.call(13, &fetch).await;
@@ -100,7 +121,10 @@ fn fetch_all(topics: Option<Vec<OffsetFetchRequestTopics>>) -> OffsetFetchReques
         topics,
         ..OffsetFetchRequestGroup::default()
     };
-    OffsetFetchRequest { groups: vec![group], ..OffsetFetchRequest::default() }
+    OffsetFetchRequest {
+        groups: vec![group],
+        ..OffsetFetchRequest::default()
+    }
 }
 
 #[tokio::test]
@@ -121,10 +145,18 @@ async fn offsets_are_kept_by_id_from_ten() {
         partition_indexes: vec![0],
         ..OffsetFetchRequestTopics::default()
     };
-    let answer = client.call(10, &fetch_all(Some(vec![asked(NOBODYS), asked(id)]))).await;
+    let answer = client
+        .call(10, &fetch_all(Some(vec![asked(NOBODYS), asked(id)])))
+        .await;
     let topics = &answer.groups[0].topics;
-    assert_eq!(topics[0].partitions[0].error_code, ErrorCode::UnknownTopicId.number());
-    assert_eq!((topics[1].topic_id, topics[1].partitions[0].committed_offset), (id, 42));
+    assert_eq!(
+        topics[0].partitions[0].error_code,
+        ErrorCode::UnknownTopicId.number()
+    );
+    assert_eq!(
+        (topics[1].topic_id, topics[1].partitions[0].committed_offset),
+        (id, 42)
+    );
     let answer = client.call(10, &fetch_all(None)).await;
     assert_eq!(answer.groups[0].topics[0].topic_id, id);
     let answer = client.call(9, &fetch_all(None)).await;
@@ -139,10 +171,17 @@ async fn an_offset_belongs_to_the_topic_it_was_committed_for() {
     client.find_group("g").await;
     client.call(10, &commit(before, 42)).await;
 
-    let delete = DeleteTopicsRequest { topic_names: vec!["again".into()], ..Default::default() };
+    let delete = DeleteTopicsRequest {
+        topic_names: vec!["again".into()],
+        ..Default::default()
+    };
     client.call(5, &delete).await;
     let answer = client.call(10, &fetch_all(None)).await;
-    assert_eq!(answer.groups[0].topics, [], "a topic that is gone has no id to be named by");
+    assert_eq!(
+        answer.groups[0].topics,
+        [],
+        "a topic that is gone has no id to be named by"
+    );
 
     let after = client.create("again", 1).await;
     assert_ne!(before, after);
@@ -152,7 +191,10 @@ async fn an_offset_belongs_to_the_topic_it_was_committed_for() {
         ..OffsetFetchRequestTopics::default()
     };
     let answer = client.call(10, &fetch_all(Some(vec![asked]))).await;
-    assert_eq!(answer.groups[0].topics[0].partitions[0].committed_offset, -1);
+    assert_eq!(
+        answer.groups[0].topics[0].partitions[0].committed_offset,
+        -1
+    );
 }
 
 #[tokio::test]
@@ -161,8 +203,10 @@ async fn topics_are_deleted_by_id_from_six() {
     let mut client = node.connect().await;
     let id = client.create("gone", 1).await;
     let both = client.create("both", 1).await;
-    let state =
-        |name: Option<&str>, topic_id| DeleteTopicState { name: name.map(Into::into), topic_id };
+    let state = |name: Option<&str>, topic_id| DeleteTopicState {
+        name: name.map(Into::into),
+        topic_id,
+    };
     let topics = vec![
         state(None, id),
         state(None, NOBODYS),
@@ -171,16 +215,25 @@ async fn topics_are_deleted_by_id_from_six() {
         state(Some("nope"), Uuid::nil()),
     ];
 
-    let request = DeleteTopicsRequest { topics, ..DeleteTopicsRequest::default() };
+    let request = DeleteTopicsRequest {
+        topics,
+        ..DeleteTopicsRequest::default()
+    };
     let mut responses = client.call(6, &request).await.responses;
     responses.sort_by_key(|response| response.error_code);
-    let told: Vec<_> =
-        responses.iter().map(|r| (r.error_code, r.name.as_deref(), r.topic_id)).collect();
+    let told: Vec<_> = responses
+        .iter()
+        .map(|r| (r.error_code, r.name.as_deref(), r.topic_id))
+        .collect();
     assert_eq!(
         told,
         [
             (0, Some("gone"), id),
-            (ErrorCode::UnknownTopicOrPartition.number(), Some("nope"), Uuid::nil()),
+            (
+                ErrorCode::UnknownTopicOrPartition.number(),
+                Some("nope"),
+                Uuid::nil()
+            ),
             (ErrorCode::InvalidRequest.number(), None, Uuid::nil()),
             (ErrorCode::InvalidRequest.number(), Some("both"), both),
             (ErrorCode::UnknownTopicId.number(), None, NOBODYS),

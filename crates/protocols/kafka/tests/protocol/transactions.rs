@@ -31,7 +31,10 @@ struct Versions {
 }
 
 const OLD: Versions = Versions { produce: 9, end: 3 };
-const NEW: Versions = Versions { produce: 12, end: 5 };
+const NEW: Versions = Versions {
+    produce: 12,
+    end: 5,
+};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct Producer {
@@ -73,7 +76,10 @@ async fn init(client: &mut Client) -> Producer {
 
 fn assert_retriable(code: i16) {
     let code = ErrorCode::from_wire(code);
-    let expected = [ErrorCode::ConcurrentTransactions, ErrorCode::CoordinatorLoadInProgress];
+    let expected = [
+        ErrorCode::ConcurrentTransactions,
+        ErrorCode::CoordinatorLoadInProgress,
+    ];
     assert!(expected.contains(&code), "{code:?}");
 }
 
@@ -86,9 +92,17 @@ fn request(mut producer: Producer, partition: i32, value: &str) -> ProduceReques
     let mut batch = BatchBuilder::new(Codec::None)
         .producer(ProducerId(producer.id), ProducerEpoch(producer.epoch), next)
         .transactional();
-    batch.push(Timestamp(1_767_225_600_000), None, Some(value.as_bytes()), &[]);
+    batch.push(
+        Timestamp(1_767_225_600_000),
+        None,
+        Some(value.as_bytes()),
+        &[],
+    );
     let request = produce_request("t", partition, batch.build().expect("a batch"));
-    ProduceRequest { transactional_id: Some(ID.into()), ..request }
+    ProduceRequest {
+        transactional_id: Some(ID.into()),
+        ..request
+    }
 }
 
 /// Produces one record. Returns the error code.
@@ -123,7 +137,9 @@ async fn produce(
         }
     }
 
-    let answer = client.call(versions.produce, &request(*producer, partition, value)).await;
+    let answer = client
+        .call(versions.produce, &request(*producer, partition, value))
+        .await;
     let code = answer.responses[0].partition_responses[0].error_code;
     *sequence(producer, partition) += i32::from(code == 0);
     code
@@ -144,9 +160,15 @@ async fn end(
 
     let answer = client.call(versions.end, &request).await;
     if answer.error_code == 0 && versions == NEW {
-        assert!(answer.producer_epoch > producer.epoch, "each transaction has its own epoch");
-        *producer =
-            Producer { id: answer.producer_id, epoch: answer.producer_epoch, sequences: [0; 2] };
+        assert!(
+            answer.producer_epoch > producer.epoch,
+            "each transaction has its own epoch"
+        );
+        *producer = Producer {
+            id: answer.producer_id,
+            epoch: answer.producer_epoch,
+            sequences: [0; 2],
+        };
     }
     answer
 }
@@ -154,14 +176,24 @@ async fn end(
 async fn fetch(client: &mut Client, partition: i32, isolation_level: i8) -> PartitionData {
     let mut request = fetch_request("t", partition, 0);
     request.isolation_level = isolation_level;
-    client.call(12, &request).await.responses.remove(0).partitions.remove(0)
+    client
+        .call(12, &request)
+        .await
+        .responses
+        .remove(0)
+        .partitions
+        .remove(0)
 }
 
 /// The values that a reader of committed records sees.
 async fn committed(client: &mut Client, partition: i32) -> Vec<String> {
     let data = fetch(client, partition, 1).await;
     let aborted = data.aborted_transactions.unwrap_or_default();
-    let bytes = data.records.as_ref().and_then(wire::Records::to_bytes).unwrap_or_default();
+    let bytes = data
+        .records
+        .as_ref()
+        .and_then(wire::Records::to_bytes)
+        .unwrap_or_default();
     let mut values = Vec::new();
 
     // As clients do: an aborted transaction ends at the next marker of its producer.
@@ -180,7 +212,10 @@ async fn committed(client: &mut Client, partition: i32) -> Vec<String> {
             let from = aborted.first_offset;
             is_own && from <= first && !ended.iter().any(|(by, at)| *by == id && *at > from)
         });
-        for record in batch.records(batch.record_section()).filter(|_| !is_aborted) {
+        for record in batch
+            .records(batch.record_section())
+            .filter(|_| !is_aborted)
+        {
             let value = record.expect("a record").value.unwrap_or_default();
             values.push(String::from_utf8_lossy(value).into_owned());
         }
@@ -211,12 +246,24 @@ async fn a_transaction_is_seen_as_a_whole_or_not_at_all() {
             for partition in 0..2 {
                 let value = format!("{number}");
                 let code = produce(&mut client, versions, &mut producer, partition, &value).await;
-                assert_eq!(code, 0, "transaction {number}, produce {}", versions.produce);
+                assert_eq!(
+                    code, 0,
+                    "transaction {number}, produce {}",
+                    versions.produce
+                );
             }
 
             let open = fetch(&mut client, 0, 0).await;
-            assert!(open.last_stable_offset < open.high_watermark, "transaction {number}");
-            assert_eq!(end(&mut client, versions, &mut producer, commits).await.error_code, 0);
+            assert!(
+                open.last_stable_offset < open.high_watermark,
+                "transaction {number}"
+            );
+            assert_eq!(
+                end(&mut client, versions, &mut producer, commits)
+                    .await
+                    .error_code,
+                0
+            );
 
             for partition in 0..2 {
                 settled(&mut client, partition).await;
@@ -225,11 +272,19 @@ async fn a_transaction_is_seen_as_a_whole_or_not_at_all() {
 
         for partition in 0..2 {
             let seen = committed(&mut client, partition).await;
-            assert_eq!(seen, ["0", "2"], "partition {partition}, produce {}", versions.produce);
+            assert_eq!(
+                seen,
+                ["0", "2"],
+                "partition {partition}, produce {}",
+                versions.produce
+            );
         }
 
         // An open transaction hides what comes after it, too.
-        assert_eq!(produce(&mut client, versions, &mut producer, 0, "open").await, 0);
+        assert_eq!(
+            produce(&mut client, versions, &mut producer, 0, "open").await,
+            0
+        );
         client.produce("t", 0, &["after"]).await;
         assert_eq!(committed(&mut client, 0).await, ["0", "2"]);
 
@@ -249,7 +304,10 @@ async fn a_transaction_is_seen_as_a_whole_or_not_at_all() {
 
         for (isolation, offset) in [(0, data.high_watermark), (1, data.last_stable_offset)] {
             let answer = client.call(6, &latest(isolation)).await;
-            assert_eq!(answer.topics[0].partitions[0].offset, offset, "isolation {isolation}");
+            assert_eq!(
+                answer.topics[0].partitions[0].offset, offset,
+                "isolation {isolation}"
+            );
         }
     }
 }
@@ -261,7 +319,10 @@ async fn a_new_producer_fences_the_one_before_and_ends_its_transaction() {
         let mut client = node.connect().await;
         client.create("t", 1).await;
         let mut first = init(&mut client).await;
-        assert_eq!(produce(&mut client, versions, &mut first, 0, "lost").await, 0);
+        assert_eq!(
+            produce(&mut client, versions, &mut first, 0, "lost").await,
+            0
+        );
         let mut second = init(&mut client).await;
         assert_eq!(second.id, first.id);
         assert!(second.epoch > first.epoch);
@@ -270,10 +331,20 @@ async fn a_new_producer_fences_the_one_before_and_ends_its_transaction() {
         let refused = produce(&mut client, versions, &mut first, 0, "zombie").await;
         let fenced = [ErrorCode::InvalidProducerEpoch, ErrorCode::ProducerFenced];
         assert!(fenced.contains(&ErrorCode::from_wire(refused)), "{refused}");
-        let ended = end(&mut client, versions, &mut first, true).await.error_code;
+        let ended = end(&mut client, versions, &mut first, true)
+            .await
+            .error_code;
         assert_eq!(ErrorCode::from_wire(ended), ErrorCode::ProducerFenced);
-        assert_eq!(produce(&mut client, versions, &mut second, 0, "kept").await, 0);
-        assert_eq!(end(&mut client, versions, &mut second, true).await.error_code, 0);
+        assert_eq!(
+            produce(&mut client, versions, &mut second, 0, "kept").await,
+            0
+        );
+        assert_eq!(
+            end(&mut client, versions, &mut second, true)
+                .await
+                .error_code,
+            0
+        );
         settled(&mut client, 0).await;
         assert_eq!(committed(&mut client, 0).await, ["kept"]);
     }
@@ -287,11 +358,17 @@ async fn a_batch_that_belongs_to_no_transaction_begins_none() {
     let producer = init(&mut client).await;
 
     // Old clients have to add the partition first.
-    for (version, error) in [(9, ErrorCode::InvalidTxnState), (11, ErrorCode::TransactionAbortable)]
-    {
+    for (version, error) in [
+        (9, ErrorCode::InvalidTxnState),
+        (11, ErrorCode::TransactionAbortable),
+    ] {
         let answer = client.call(version, &request(producer, 0, "late")).await;
         let refused = &answer.responses[0].partition_responses[0];
-        assert_eq!(ErrorCode::from_wire(refused.error_code), error, "version {version}");
+        assert_eq!(
+            ErrorCode::from_wire(refused.error_code),
+            error,
+            "version {version}"
+        );
     }
 
     let data = fetch(&mut client, 0, 0).await;
@@ -325,10 +402,18 @@ async fn offsets_of_a_transaction_count_once_it_is_committed() {
         };
 
         let answer = client.call(version, &commit).await;
-        assert_eq!(answer.topics[0].partitions[0].error_code, 0, "offset {offset}");
+        assert_eq!(
+            answer.topics[0].partitions[0].error_code, 0,
+            "offset {offset}"
+        );
         let unstable = ErrorCode::UnstableOffsetCommit.number();
         assert_eq!(committed_offset(&mut client).await, (-1, unstable));
-        assert_eq!(end(&mut client, NEW, &mut producer, commits).await.error_code, 0);
+        assert_eq!(
+            end(&mut client, NEW, &mut producer, commits)
+                .await
+                .error_code,
+            0
+        );
 
         let mut found = committed_offset(&mut client).await;
         while found.1 == unstable {
@@ -361,15 +446,24 @@ async fn committed_offset(client: &mut Client) -> (i64, i16) {
 #[tokio::test]
 async fn a_second_batch_does_not_overtake_the_first_of_an_unknown_producer() {
     // Old clients count on across transactions, so their first number here can be any.
-    for (versions, error) in [(OLD, ErrorCode::None), (NEW, ErrorCode::OutOfOrderSequenceNumber)] {
+    for (versions, error) in [
+        (OLD, ErrorCode::None),
+        (NEW, ErrorCode::OutOfOrderSequenceNumber),
+    ] {
         let node = Node::start().await;
         let mut client = node.connect().await;
         client.create("t", 2).await;
-        let mut producer = Producer { sequences: [1, 0], ..init(&mut client).await };
+        let mut producer = Producer {
+            sequences: [1, 0],
+            ..init(&mut client).await
+        };
         assert_eq!(
             produce(&mut client, versions, &mut producer, 0, "second").await,
             error.number()
         );
-        assert_eq!(produce(&mut client, versions, &mut producer, 1, "first").await, 0);
+        assert_eq!(
+            produce(&mut client, versions, &mut producer, 1, "first").await,
+            0
+        );
     }
 }

@@ -79,8 +79,15 @@ async fn ask<R: Request + Generate>(
     let key = R::KEY.number();
     let at = advertised.iter().position(|api| api.api_key == key);
     let api = advertised.remove(at.unwrap_or_else(|| panic!("{} is not advertised", R::NAME)));
-    let first_advertised = if R::NAME == "ProduceRequest" { 0 } else { *R::VERSIONS.start() };
-    assert_eq!((api.min_version, api.max_version), (first_advertised, *R::VERSIONS.end()));
+    let first_advertised = if R::NAME == "ProduceRequest" {
+        0
+    } else {
+        *R::VERSIONS.start()
+    };
+    assert_eq!(
+        (api.min_version, api.max_version),
+        (first_advertised, *R::VERSIONS.end())
+    );
 
     let mut client = node.connect().await;
     let mut dice = Dice::new(u64::from(key.unsigned_abs()));
@@ -104,8 +111,16 @@ async fn what_is_advertised_is_served_in_every_version_and_nothing_else_is() {
     assert!(keys.is_sorted(), "{keys:?}");
 
     let all = &mut advertised;
-    ask(&node, all, |request: ProduceRequest| ProduceRequest { acks: -1, ..request }).await;
-    ask(&node, all, |request: FetchRequest| FetchRequest { max_wait_ms: 0, ..request }).await;
+    ask(&node, all, |request: ProduceRequest| ProduceRequest {
+        acks: -1,
+        ..request
+    })
+    .await;
+    ask(&node, all, |request: FetchRequest| FetchRequest {
+        max_wait_ms: 0,
+        ..request
+    })
+    .await;
     ask::<messages::SaslHandshakeRequest>(&node, all, |request| request).await;
     ask::<messages::SaslAuthenticateRequest>(&node, all, |request| request).await;
     ask::<messages::DescribeUserScramCredentialsRequest>(&node, all, |request| request).await;
@@ -157,7 +172,11 @@ async fn what_is_advertised_is_served_in_every_version_and_nothing_else_is() {
     ask::<DeleteGroupsRequest>(&node, all, |request| request).await;
     ask::<IncrementalAlterConfigsRequest>(&node, all, |request| request).await;
     ask::<OffsetDeleteRequest>(&node, all, |request| request).await;
-    ask(&node, all, |it: ShareFetchRequest| ShareFetchRequest { max_wait_ms: 0, ..it }).await;
+    ask(&node, all, |it: ShareFetchRequest| ShareFetchRequest {
+        max_wait_ms: 0,
+        ..it
+    })
+    .await;
     ask::<ShareAcknowledgeRequest>(&node, all, |request| request).await;
     ask::<InitializeShareGroupStateRequest>(&node, all, |request| request).await;
     ask::<ReadShareGroupStateRequest>(&node, all, |request| request).await;
@@ -194,7 +213,9 @@ async fn api_versions_of_the_future_are_told_the_range_in_version_zero() {
     let node = Node::start().await;
     let mut client = node.connect().await;
     for version in [6, 99, i16::MAX, -1] {
-        client.write(&raw(18, version, b"whatever this version has")).await;
+        client
+            .write(&raw(18, version, b"whatever this version has"))
+            .await;
         let answer = client.frame().await.expect("an answer");
         // The error follows the correlation id: the header has no tagged fields.
         assert_eq!(answer[..6], [0, 0, 0, 77, 0, 35], "version {version}");
@@ -216,7 +237,10 @@ async fn api_versions_has_no_tags_in_its_response_header() {
     let answer = client.frame().await.expect("an answer");
     assert_eq!(answer[..6], [0, 0, 0, 77, 0, 0]);
     let count = answer[6];
-    assert!(count > 20, "the compact array follows the error at once: {count}");
+    assert!(
+        count > 20,
+        "the compact array follows the error at once: {count}"
+    );
 }
 
 #[tokio::test]
@@ -226,8 +250,9 @@ async fn features_are_those_that_are_served() {
     for version in 3..=5 {
         let answer = client.call(version, &api_versions("test", "1.0")).await;
         let supported = answer.supported_features.iter();
-        let supported: Vec<_> =
-            supported.map(|key| (&*key.name, key.min_version, key.max_version)).collect();
+        let supported: Vec<_> = supported
+            .map(|key| (&*key.name, key.min_version, key.max_version))
+            .collect();
         let all = [
             ("group.version", 0, 1),
             ("metadata.version", 33, 33),
@@ -240,7 +265,9 @@ async fn features_are_those_that_are_served() {
         let known = if version == 3 { &all[1..2] } else { &all[..] };
         assert_eq!(supported, known, "version {version}");
         let finalized = answer.finalized_features.iter();
-        let finalized: Vec<_> = finalized.map(|key| (&*key.name, key.max_version_level)).collect();
+        let finalized: Vec<_> = finalized
+            .map(|key| (&*key.name, key.max_version_level))
+            .collect();
         let levels = all.map(|(name, _, highest)| (name, highest));
         assert_eq!(finalized, levels, "version {version}");
         assert!(answer.finalized_features_epoch >= 0, "version {version}");
@@ -248,13 +275,18 @@ async fn features_are_those_that_are_served() {
 }
 
 fn feature_updates(updates: &[(&str, i16, i8)]) -> UpdateFeaturesRequest {
-    let updates = updates.iter().map(|&(name, max_version_level, upgrade_type)| FeatureUpdateKey {
-        feature: name.into(),
-        max_version_level,
-        upgrade_type,
+    let updates = updates.iter().map(
+        |&(name, max_version_level, upgrade_type)| FeatureUpdateKey {
+            feature: name.into(),
+            max_version_level,
+            upgrade_type,
+            ..Default::default()
+        },
+    );
+    UpdateFeaturesRequest {
+        feature_updates: updates.collect(),
         ..Default::default()
-    });
-    UpdateFeaturesRequest { feature_updates: updates.collect(), ..Default::default() }
+    }
 }
 
 #[tokio::test]
@@ -264,14 +296,32 @@ async fn features_are_updated_together_or_not_at_all() {
     let off = ("share.version", 0, 2);
     for (request, error, level) in [
         (feature_updates(&[("share.version", 1, 1)]), 95, Some(2)),
-        (feature_updates(&[off, ("group.version", 2, 1)]), 95, Some(2)),
+        (
+            feature_updates(&[off, ("group.version", 2, 1)]),
+            95,
+            Some(2),
+        ),
         (feature_updates(&[off, ("unknown", 1, 1)]), 95, Some(2)),
-        (UpdateFeaturesRequest { validate_only: true, ..feature_updates(&[off]) }, 0, Some(2)),
+        (
+            UpdateFeaturesRequest {
+                validate_only: true,
+                ..feature_updates(&[off])
+            },
+            0,
+            Some(2),
+        ),
         (feature_updates(&[off, ("unknown", 0, 2)]), 0, None),
         (feature_updates(&[("share.version", 1, 1)]), 0, Some(1)),
     ] {
-        assert_eq!(client.call(2, &request).await.error_code, error, "{request:?}");
-        let finalized = client.call(4, &api_versions("a", "1")).await.finalized_features;
+        assert_eq!(
+            client.call(2, &request).await.error_code,
+            error,
+            "{request:?}"
+        );
+        let finalized = client
+            .call(4, &api_versions("a", "1"))
+            .await
+            .finalized_features;
         let share = finalized.iter().find(|key| key.name == "share.version");
         assert_eq!(share.map(|key| key.max_version_level), level, "{request:?}");
     }
@@ -283,15 +333,23 @@ async fn a_client_that_means_another_node_starts_over() {
     let mut client = node.connect().await;
     let image = node.broker.image();
     let ours = Some(image.cluster_id());
-    for (cluster, node_id, error) in
-        [(ours, 1, 0), (ours, 2, 129), (Some("other"), 1, 129), (ours, -1, 42), (None, 1, 42)]
-    {
+    for (cluster, node_id, error) in [
+        (ours, 1, 0),
+        (ours, 2, 129),
+        (Some("other"), 1, 129),
+        (ours, -1, 42),
+        (None, 1, 42),
+    ] {
         let request = ApiVersionsRequest {
             cluster_id: cluster.map(Str::from),
             node_id,
             ..api_versions("a", "1")
         };
-        assert_eq!(client.call(5, &request).await.error_code, error, "{request:?}");
+        assert_eq!(
+            client.call(5, &request).await.error_code,
+            error,
+            "{request:?}"
+        );
     }
 }
 
@@ -299,11 +357,28 @@ async fn a_client_that_means_another_node_starts_over() {
 async fn clients_that_ask_for_what_is_missing_or_off_get_a_final_error() {
     let node = Node::start().await;
     let mut client = node.connect().await;
-    assert_eq!(client.call(1, &messages::SaslHandshakeRequest::default()).await.error_code, 33);
-    assert_eq!(client.call(0, &messages::PushTelemetryRequest::default()).await.error_code, 35);
-    client.call(2, &feature_updates(&[("group.version", 0, 2)])).await;
     assert_eq!(
-        client.call(1, &messages::ConsumerGroupHeartbeatRequest::default()).await.error_code,
+        client
+            .call(1, &messages::SaslHandshakeRequest::default())
+            .await
+            .error_code,
+        33
+    );
+    assert_eq!(
+        client
+            .call(0, &messages::PushTelemetryRequest::default())
+            .await
+            .error_code,
+        35
+    );
+    client
+        .call(2, &feature_updates(&[("group.version", 0, 2)]))
+        .await;
+    assert_eq!(
+        client
+            .call(1, &messages::ConsumerGroupHeartbeatRequest::default())
+            .await
+            .error_code,
         35
     );
 }
@@ -316,14 +391,25 @@ async fn there_is_no_authorizer() {
     for version in 1..=3 {
         let described = client.call(version, &DescribeAclsRequest::default()).await;
         assert_eq!(described.error_code, disabled, "version {version}");
-        let two = CreateAclsRequest { creations: vec![AclCreation::default(); 2] };
+        let two = CreateAclsRequest {
+            creations: vec![AclCreation::default(); 2],
+        };
         let created = client.call(version, &two).await;
-        let errors: Vec<_> = created.results.iter().map(|result| result.error_code).collect();
+        let errors: Vec<_> = created
+            .results
+            .iter()
+            .map(|result| result.error_code)
+            .collect();
         assert_eq!(errors, [disabled, disabled], "version {version}");
-        let one = DeleteAclsRequest { filters: vec![DeleteAclsFilter::default()] };
+        let one = DeleteAclsRequest {
+            filters: vec![DeleteAclsFilter::default()],
+        };
         let deleted = client.call(version, &one).await;
         assert_eq!(deleted.filter_results.len(), 1, "version {version}");
-        assert_eq!(deleted.filter_results[0].error_code, disabled, "version {version}");
+        assert_eq!(
+            deleted.filter_results[0].error_code, disabled,
+            "version {version}"
+        );
     }
 }
 
@@ -349,14 +435,20 @@ async fn produce_is_advertised_from_zero_and_served_from_three() {
     let mut client = node.connect().await;
     for version in [0, 3] {
         let answer = client.call(version, &api_versions("x", "1")).await;
-        let produce = answer.api_keys.iter().find(|api| api.api_key == 0).expect("Produce");
+        let produce = answer
+            .api_keys
+            .iter()
+            .find(|api| api.api_key == 0)
+            .expect("Produce");
         assert_eq!((produce.min_version, produce.max_version), (0, 13));
     }
 
     for version in 0..3 {
         let mut client = node.connect().await;
         // acks=-1, timeout 0, no topics
-        client.write(&raw(0, version, &[255, 255, 0, 0, 0, 0, 0, 0, 0, 0])).await;
+        client
+            .write(&raw(0, version, &[255, 255, 0, 0, 0, 0, 0, 0, 0, 0]))
+            .await;
         client.expect_closed("an old Produce").await;
     }
 }

@@ -178,10 +178,14 @@ impl From<Summary> for MqttSession {
 
 /// Converts a retained message for the API. `bytes` is the size of the whole payload, of which the message may have only the start.
 fn to_api_message(
-    RetainedMessage { timestamp, message, .. }: RetainedMessage,
+    RetainedMessage {
+        timestamp, message, ..
+    }: RetainedMessage,
     bytes: usize,
 ) -> MqttMessage {
-    let Message { name, payload, qos, .. } = message;
+    let Message {
+        name, payload, qos, ..
+    } = message;
     let text = match str::from_utf8(&payload) {
         // The beginning of a payload can end inside a character.
         Err(error) if bytes > payload.len() && error.error_len().is_none() => {
@@ -190,13 +194,25 @@ fn to_api_message(
         text => text.ok(),
     };
     let payload_base64 = text.is_none().then(|| STANDARD.encode(&payload));
-    MqttMessage { name, qos, timestamp, bytes, payload: text.map(str::to_owned), payload_base64 }
+    MqttMessage {
+        name,
+        qos,
+        timestamp,
+        bytes,
+        payload: text.map(str::to_owned),
+        payload_base64,
+    }
 }
 
 /// Responds with the numbers of sessions and retained messages, and with the topic mappings.
 async fn overview(call: Call, (): ()) -> Result<Json<Mqtt>> {
-    let ShardStats { sessions, connected, shares, retained, retained_bytes } =
-        agent(&call).count_sessions().await?;
+    let ShardStats {
+        sessions,
+        connected,
+        shares,
+        retained,
+        retained_bytes,
+    } = agent(&call).count_sessions().await?;
     let rules = agent(&call)
         .topic_mappings()?
         .into_iter()
@@ -215,12 +231,20 @@ async fn overview(call: Call, (): ()) -> Result<Json<Mqtt>> {
 /// Lists one page of sessions. The cursor is the client id of the last one, if more follow.
 async fn sessions(call: Call, Query(query): Query<Clients>) -> Result<Json<Part<MqttSession>>> {
     let count = page_limit(query.limit, 100)?;
-    let mut summaries = agent(&call).sessions(&query.prefix, &query.cursor, count + 1).await?;
+    let mut summaries = agent(&call)
+        .sessions(&query.prefix, &query.cursor, count + 1)
+        .await?;
     let has_more = summaries.len() > count;
     summaries.truncate(count);
-    let cursor =
-        if has_more { summaries.last().map(|summary| summary.client.to_string()) } else { None };
-    Ok(Json(Part { items: summaries.into_iter().map(MqttSession::from).collect(), cursor }))
+    let cursor = if has_more {
+        summaries.last().map(|summary| summary.client.to_string())
+    } else {
+        None
+    };
+    Ok(Json(Part {
+        items: summaries.into_iter().map(MqttSession::from).collect(),
+        cursor,
+    }))
 }
 
 async fn session(call: Call, (): ()) -> Result<Json<MqttSessionDetails>> {
@@ -232,11 +256,16 @@ async fn session(call: Call, (): ()) -> Result<Json<MqttSessionDetails>> {
         retain_as_published: subscription.keeps_retain,
         id: subscription.id,
     });
-    Ok(Json(MqttSessionDetails { session: summary.into(), subscriptions: subscriptions.collect() }))
+    Ok(Json(MqttSessionDetails {
+        session: summary.into(),
+        subscriptions: subscriptions.collect(),
+    }))
 }
 
 async fn delete(call: Call, (): ()) -> Result<()> {
-    Ok(agent(&call).delete_session(call.path_param("client")).await?)
+    Ok(agent(&call)
+        .delete_session(call.path_param("client"))
+        .await?)
 }
 
 async fn disconnect(call: Call, (): ()) -> Result<()> {
@@ -261,25 +290,34 @@ async fn names(
             None => prefixes.push(branch.path),
         }
     }
-    Ok(Json(MqttNames { prefixes, messages, has_more }))
+    Ok(Json(MqttNames {
+        prefixes,
+        messages,
+        has_more,
+    }))
 }
 
 async fn retained(call: Call, Query(query): Query<Selection>) -> Result<Json<Part<MqttMessage>>> {
-    let page = agent(&call).retained(query.filter.as_deref().unwrap_or("#"), &query.cursor).await?;
+    let page = agent(&call)
+        .retained(query.filter.as_deref().unwrap_or("#"), &query.cursor)
+        .await?;
     let items = page.found.into_iter().map(|retained| {
         let payload_bytes = retained.message.payload.len();
         to_api_message(retained, payload_bytes)
     });
-    Ok(Json(Part { items: items.collect(), cursor: page.resume }))
+    Ok(Json(Part {
+        items: items.collect(),
+        cursor: page.resume,
+    }))
 }
 
 /// Publishes one message, whose payload is given as text or as Base64. The default QoS is 1.
 async fn publish(call: Call, Json(body): Json<NewMqttMessage>) -> Result<()> {
     let payload = match (body.payload, body.payload_base64) {
         (Some(text), None) => text.into_bytes(),
-        (None, Some(text)) => {
-            STANDARD.decode(text).map_err(|_| invalid("payload_base64 is not Base64."))?
-        }
+        (None, Some(text)) => STANDARD
+            .decode(text)
+            .map_err(|_| invalid("payload_base64 is not Base64."))?,
         _ => return Err(invalid("Give either payload or payload_base64.")),
     };
 
@@ -287,6 +325,12 @@ async fn publish(call: Call, Json(body): Json<NewMqttMessage>) -> Result<()> {
     let qos = body.qos.unwrap_or(1);
     let is_retained = body.retain;
     Ok(agent(&call)
-        .publish(&Message { name, payload: payload.into(), qos, is_retained, ..Message::default() })
+        .publish(&Message {
+            name,
+            payload: payload.into(),
+            qos,
+            is_retained,
+            ..Message::default()
+        })
         .await?)
 }

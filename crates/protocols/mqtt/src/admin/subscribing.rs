@@ -35,8 +35,11 @@ impl MqttAgent {
         let gateway = self.gateway();
         let in_flight_max = 1;
         let client = format!("{}-{}", self.client_id(), random_text(gateway.env()));
-        let agent =
-            MqttAgent::new(Agent::new(gateway.clone(), self.caller().clone(), client.into()));
+        let agent = MqttAgent::new(Agent::new(
+            gateway.clone(),
+            self.caller().clone(),
+            client.into(),
+        ));
         let attach = AttachRequest {
             protocol_level: 5,
             is_clean: true,
@@ -45,14 +48,21 @@ impl MqttAgent {
             in_flight_max,
         };
         let (mut session, _) = agent.attach(attach).await?;
-        let subscription =
-            Subscription { filter: filter.into(), qos: 1, ..Subscription::default() };
+        let subscription = Subscription {
+            filter: filter.into(),
+            qos: 1,
+            ..Subscription::default()
+        };
         let request = SubscriptionRequest {
             group: None,
             subscription,
             retain_handling: RetainHandling::Always,
         };
-        session.subscribe(vec![request]).await?.into_iter().collect::<Result<()>>()?;
+        session
+            .subscribe(vec![request])
+            .await?
+            .into_iter()
+            .collect::<Result<()>>()?;
 
         // Save the session at once, because the admin views list only saved subscriptions.
         session.save(Progress::default()).await?;
@@ -76,7 +86,10 @@ impl Subscriber for CliSubscriber {
                 && let Poll::Ready(delivery) = session.poll_next(context, 1)
             {
                 let message = &delivery.message;
-                if message.expires_ms.is_none_or(|expires_ms| expires_ms > now_ms) {
+                if message
+                    .expires_ms
+                    .is_none_or(|expires_ms| expires_ms > now_ms)
+                {
                     let headers = message
                         .properties
                         .iter()
@@ -90,12 +103,18 @@ impl Subscriber for CliSubscriber {
                     });
                 }
             }
-            if messages.is_empty() { Poll::Pending } else { Poll::Ready(Ok(messages)) }
+            if messages.is_empty() {
+                Poll::Pending
+            } else {
+                Poll::Ready(Ok(messages))
+            }
         }))
     }
 
     fn evicted(&mut self) -> BoxFuture<'_, ()> {
         let CliSubscriber(session) = self;
-        Box::pin(poll_fn(move |context| Session::poll_eviction(session, context).map(drop)))
+        Box::pin(poll_fn(move |context| {
+            Session::poll_eviction(session, context).map(drop)
+        }))
     }
 }

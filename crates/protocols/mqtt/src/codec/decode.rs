@@ -20,7 +20,9 @@ const BAD_NAME: &str = "a topic name is not empty, and has no wildcard and at mo
 pub fn frame_len(bytes: &[u8]) -> Result<Option<usize>, Fault> {
     let length = varint(bytes.get(1..).unwrap_or_default())?;
     Ok(length.map(|(remaining_length, length_bytes)| {
-        usize::try_from(remaining_length).unwrap_or(usize::MAX).saturating_add(1 + length_bytes)
+        usize::try_from(remaining_length)
+            .unwrap_or(usize::MAX)
+            .saturating_add(1 + length_bytes)
     }))
 }
 
@@ -58,8 +60,14 @@ fn decode_connect_fields(
     let is_bridge = protocol_level & BRIDGE_FLAG != 0;
     let flags = reader.byte()?;
     let keep_alive_seconds = reader.read_u16()?;
-    let [is_reserved, is_clean, has_will, is_retained, has_password, has_user] =
-        [0, 1, 2, 5, 6, 7].map(|bit| flags & (1 << bit) != 0);
+    let [
+        is_reserved,
+        is_clean,
+        has_will,
+        is_retained,
+        has_password,
+        has_user,
+    ] = [0, 1, 2, 5, 6, 7].map(|bit| flags & (1 << bit) != 0);
     let qos = (flags >> 3) & 3;
     MALFORMED.ensure(!is_reserved, "the reserved flag is set")?;
     MALFORMED.ensure(
@@ -89,16 +97,26 @@ fn decode_connect_fields(
         !properties.has(AUTHENTICATION_METHOD),
         "authenticate with a password or a certificate",
     )?;
-    PROTOCOL_ERROR
-        .ensure(!properties.has(AUTHENTICATION_DATA), "authentication data need a method")?;
+    PROTOCOL_ERROR.ensure(
+        !properties.has(AUTHENTICATION_DATA),
+        "authentication data need a method",
+    )?;
     let client_id = reader.text()?.to_owned();
-    let will = has_will.then(|| decode_will(&mut reader, version, qos, is_retained)).transpose()?;
-    let user = has_user.then(|| reader.text().map(str::to_owned)).transpose()?;
+    let will = has_will
+        .then(|| decode_will(&mut reader, version, qos, is_retained))
+        .transpose()?;
+    let user = has_user
+        .then(|| reader.text().map(str::to_owned))
+        .transpose()?;
     let password = has_password.then(|| reader.binary()).transpose()?;
     reader.ensure_end()?;
 
     // Before version 5, a session without the clean flag never expires. In version 5, the default expiry is 0.
-    let default_expiry = if is_clean || version == Version::V5 { 0 } else { u32::MAX };
+    let default_expiry = if is_clean || version == Version::V5 {
+        0
+    } else {
+        u32::MAX
+    };
     Ok(Connect {
         version,
         is_bridge,
@@ -180,8 +198,9 @@ pub fn packet(frame: &Bytes, version: Version) -> Result<Packet, Fault> {
         0xE0 => {
             let reason = decode_reason_code(&mut reader, version)?;
             let allowed = [SESSION_EXPIRY, REASON_STRING, SERVER_REFERENCE];
-            let properties =
-                (!reader.is_empty()).then(|| reader.properties(version, &allowed)).transpose()?;
+            let properties = (!reader.is_empty())
+                .then(|| reader.properties(version, &allowed))
+                .transpose()?;
             Packet::Disconnect(
                 reason,
                 properties.and_then(|properties| properties.session_expiry_seconds),
@@ -220,8 +239,10 @@ fn decode_publish(
     ];
 
     let properties = reader.properties(version, &allowed)?;
-    PROTOCOL_ERROR
-        .ensure(!properties.has(SUBSCRIPTION_ID), "only a server sends subscription identifiers")?;
+    PROTOCOL_ERROR.ensure(
+        !properties.has(SUBSCRIPTION_ID),
+        "only a server sends subscription identifiers",
+    )?;
     if name.is_empty() {
         PROTOCOL_ERROR.ensure(
             properties.alias.is_some(),
@@ -271,7 +292,9 @@ fn decode_reason_code(reader: &mut Reader<'_>, version: Version) -> Result<Reaso
 /// Decodes a SUBSCRIBE. In version 5, an invalid topic filter becomes `None`, so that the SUBACK can refuse it alone.
 fn decode_subscribe(reader: &mut Reader<'_>, version: Version) -> Result<Packet, Fault> {
     let packet_id = reader.packet_id()?;
-    let subscription_id = reader.properties(version, &[SUBSCRIPTION_ID])?.subscription_id;
+    let subscription_id = reader
+        .properties(version, &[SUBSCRIPTION_ID])?
+        .subscription_id;
     let requests = read_filters(reader, |reader| {
         let text = reader.text()?;
         let options = reader.byte()?;
@@ -297,8 +320,10 @@ fn decode_subscribe(reader: &mut Reader<'_>, version: Version) -> Result<Packet,
                 .map(|()| None);
         };
 
-        PROTOCOL_ERROR
-            .ensure(group.is_none() || !no_local, "a shared subscription has No Local")?;
+        PROTOCOL_ERROR.ensure(
+            group.is_none() || !no_local,
+            "a shared subscription has No Local",
+        )?;
         // With QoS 2, a message could never go to another member.
         let qos = if group.is_some() { qos.min(1) } else { qos };
         let subscription = Subscription {
@@ -327,8 +352,10 @@ fn read_filters<'a, T>(
     PROTOCOL_ERROR.ensure(!reader.is_empty(), "the packet has no topic filter")?;
     let mut filters = Vec::new();
     while !reader.is_empty() {
-        Reason::QUOTA_EXCEEDED
-            .ensure(filters.len() < FILTERS_MAX, "a packet has at most 1,024 topic filters")?;
+        Reason::QUOTA_EXCEEDED.ensure(
+            filters.len() < FILTERS_MAX,
+            "a packet has at most 1,024 topic filters",
+        )?;
         filters.push(read(reader)?);
     }
     Ok(filters)

@@ -48,7 +48,10 @@ fn put_varint(out: &mut Vec<u8>, mut value: usize) {
 }
 
 fn varint_len(value: usize) -> usize {
-    1 + [1 << 7, 1 << 14, 1 << 21].iter().filter(|threshold| value >= **threshold).count()
+    1 + [1 << 7, 1 << 14, 1 << 21]
+        .iter()
+        .filter(|threshold| value >= **threshold)
+        .count()
 }
 
 /// Appends a string or binary field after its two-byte length. Every such field has been checked to fit that length.
@@ -71,7 +74,11 @@ fn put_integer_property<const N: usize>(
     property_id: u8,
     value: Option<[u8; N]>,
 ) {
-    out.extend(value.into_iter().flat_map(|bytes| std::iter::once(property_id).chain(bytes)));
+    out.extend(
+        value
+            .into_iter()
+            .flat_map(|bytes| std::iter::once(property_id).chain(bytes)),
+    );
 }
 
 /// Appends a packet: its first byte, its length, `variable_header`, the properties (in version 5 only), and `payload`.
@@ -82,8 +89,11 @@ fn put_packet(
     [variable_header, properties, payload]: [&[u8]; 3],
 ) {
     let has_properties = version == Version::V5;
-    let properties_len =
-        if has_properties { varint_len(properties.len()) + properties.len() } else { 0 };
+    let properties_len = if has_properties {
+        varint_len(properties.len()) + properties.len()
+    } else {
+        0
+    };
     out.push(first_byte);
     put_varint(out, variable_header.len() + properties_len + payload.len());
     out.extend_from_slice(variable_header);
@@ -110,8 +120,16 @@ fn reason_string(text: &str, bytes_max: usize) -> Vec<u8> {
 /// Appends a CONNACK that accepts the client and announces the broker's limits. MQTT 3.1 has no Session Present flag.
 pub(crate) fn connack(out: &mut Vec<u8>, version: Version, connack: &Connack<'_>) {
     let mut properties = Vec::new();
-    put_integer_property(&mut properties, RECEIVE_MAXIMUM, Some(RECEIVE_MAX.to_be_bytes()));
-    put_integer_property(&mut properties, TOPIC_ALIAS_MAXIMUM, Some(ALIASES_MAX.to_be_bytes()));
+    put_integer_property(
+        &mut properties,
+        RECEIVE_MAXIMUM,
+        Some(RECEIVE_MAX.to_be_bytes()),
+    );
+    put_integer_property(
+        &mut properties,
+        TOPIC_ALIAS_MAXIMUM,
+        Some(ALIASES_MAX.to_be_bytes()),
+    );
     put_integer_property(
         &mut properties,
         MAXIMUM_PACKET_SIZE,
@@ -129,7 +147,10 @@ pub(crate) fn connack(out: &mut Vec<u8>, version: Version, connack: &Connack<'_>
 
 /// Appends a CONNACK that refuses the client. Before version 5, it appends nothing for a reason without a return code there.
 pub(crate) fn connack_error(out: &mut Vec<u8>, recipient: Recipient, reason: Reason, text: &str) {
-    let Recipient { version, packet_bytes_max: bytes_max } = recipient;
+    let Recipient {
+        version,
+        packet_bytes_max: bytes_max,
+    } = recipient;
     let code = match reason {
         _ if version == Version::V5 => reason.0,
         Reason::UNSUPPORTED_PROTOCOL_VERSION => 1,
@@ -139,14 +160,24 @@ pub(crate) fn connack_error(out: &mut Vec<u8>, recipient: Recipient, reason: Rea
         Reason::NOT_AUTHORIZED => 5,
         _ => return,
     };
-    put_packet(out, 0x20, version, [&[0, code], &reason_string(text, bytes_max), &[]]);
+    put_packet(
+        out,
+        0x20,
+        version,
+        [&[0, code], &reason_string(text, bytes_max), &[]],
+    );
 }
 
 /// A DISCONNECT. Versions before 5 have none for a server, which just closes the connection.
 pub(crate) fn disconnect(out: &mut Vec<u8>, recipient: Recipient, error: Fault) {
     if recipient.version == Version::V5 {
         let properties = reason_string(error.text, recipient.packet_bytes_max);
-        put_packet(out, 0xE0, recipient.version, [&[error.reason.0], &properties, &[]]);
+        put_packet(
+            out,
+            0xE0,
+            recipient.version,
+            [&[error.reason.0], &properties, &[]],
+        );
     }
 }
 
@@ -169,13 +200,21 @@ pub(crate) fn ack(out: &mut Vec<u8>, version: Version, kind: Ack, packet_id: u16
 /// Appends a SUBACK. Before MQTT 5, the only failure code is 0x80.
 pub(crate) fn suback(out: &mut Vec<u8>, version: Version, packet_id: u16, reasons: &[Reason]) {
     let code = |reason: &Reason| {
-        if version == Version::V5 { reason.0 } else { reason.0.min(Reason::UNSPECIFIED_ERROR.0) }
+        if version == Version::V5 {
+            reason.0
+        } else {
+            reason.0.min(Reason::UNSPECIFIED_ERROR.0)
+        }
     };
     put_packet(
         out,
         0x90,
         version,
-        [&packet_id.to_be_bytes(), &[], &Vec::from_iter(reasons.iter().map(code))],
+        [
+            &packet_id.to_be_bytes(),
+            &[],
+            &Vec::from_iter(reasons.iter().map(code)),
+        ],
     );
 }
 
@@ -183,7 +222,12 @@ pub(crate) fn suback(out: &mut Vec<u8>, version: Version, packet_id: u16, reason
 pub(crate) fn unsuback(out: &mut Vec<u8>, version: Version, packet_id: u16, reasons: &[Reason]) {
     let reasons = if version == Version::V5 { reasons } else { &[] };
     let codes = reasons.iter().map(|reason| reason.0);
-    put_packet(out, 0xB0, version, [&packet_id.to_be_bytes(), &[], &Vec::from_iter(codes)]);
+    put_packet(
+        out,
+        0xB0,
+        version,
+        [&packet_id.to_be_bytes(), &[], &Vec::from_iter(codes)],
+    );
 }
 
 /// Appends a PUBLISH without its payload. Returns false, and writes nothing, if the packet is too large for the client.
@@ -192,14 +236,27 @@ pub(crate) fn publish(
     recipient: Recipient,
     outgoing: &OutgoingPublish<'_>,
 ) -> bool {
-    let OutgoingPublish { message, qos, packet_id: id, is_retained, is_dup: is_repeated, .. } =
-        *outgoing;
+    let OutgoingPublish {
+        message,
+        qos,
+        packet_id: id,
+        is_retained,
+        is_dup: is_repeated,
+        ..
+    } = *outgoing;
     let has_properties = recipient.version == Version::V5;
-    let properties = if has_properties { encode_publish_properties(outgoing) } else { Vec::new() };
+    let properties = if has_properties {
+        encode_publish_properties(outgoing)
+    } else {
+        Vec::new()
+    };
 
     let id_len = if qos > 0 { 2 } else { 0 };
-    let properties_len =
-        if has_properties { varint_len(properties.len()) + properties.len() } else { 0 };
+    let properties_len = if has_properties {
+        varint_len(properties.len()) + properties.len()
+    } else {
+        0
+    };
     // The topic name has a two-byte length prefix.
     let remaining_length = 2 + message.name.len() + id_len + properties_len + message.payload.len();
     if remaining_length > REMAINING_LENGTH_MAX
@@ -223,16 +280,26 @@ pub(crate) fn publish(
 
 /// Encodes the MQTT 5 properties of an outgoing PUBLISH, without their total length.
 fn encode_publish_properties(
-    OutgoingPublish { message, subscription_ids, now_ms, .. }: &OutgoingPublish<'_>,
+    OutgoingPublish {
+        message,
+        subscription_ids,
+        now_ms,
+        ..
+    }: &OutgoingPublish<'_>,
 ) -> Vec<u8> {
     let mut out = Vec::new();
     if let Some(expires_ms) = message.expires_ms {
-        let remaining_seconds =
-            u64::try_from(expires_ms.saturating_sub(*now_ms)).unwrap_or(0).div_ceil(1_000);
+        let remaining_seconds = u64::try_from(expires_ms.saturating_sub(*now_ms))
+            .unwrap_or(0)
+            .div_ceil(1_000);
         put_integer_property(
             &mut out,
             MESSAGE_EXPIRY,
-            Some(u32::try_from(remaining_seconds).unwrap_or(u32::MAX).to_be_bytes()),
+            Some(
+                u32::try_from(remaining_seconds)
+                    .unwrap_or(u32::MAX)
+                    .to_be_bytes(),
+            ),
         );
     }
 

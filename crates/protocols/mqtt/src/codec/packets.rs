@@ -55,7 +55,11 @@ impl Reason {
 
     /// Fails with this reason unless a condition holds.
     pub(crate) fn ensure(self, condition: bool, text: &'static str) -> Result<(), Fault> {
-        if condition { Ok(()) } else { Err(self.error(text)) }
+        if condition {
+            Ok(())
+        } else {
+            Err(self.error(text))
+        }
     }
 }
 
@@ -132,8 +136,9 @@ pub enum Ack {
 pub(crate) fn split_filter(text: &str) -> Option<(Option<&str>, &str)> {
     let (group, filter) = match text.strip_prefix("$share/") {
         Some(rest) => {
-            let (group, filter) =
-                rest.split_once('/').filter(|(group, _)| names::is_valid_topic(group))?;
+            let (group, filter) = rest
+                .split_once('/')
+                .filter(|(group, _)| names::is_valid_topic(group))?;
             (Some(group), filter)
         }
         // EMQX's short form of a shared subscription. EMQX also calls its group `$queue`.

@@ -8,8 +8,10 @@ use crate::limits::USER_PROPERTIES_MAX;
 use crate::machine::Properties;
 
 const MALFORMED: Reason = Reason::MALFORMED_PACKET;
-const TRUNCATED: Fault =
-    Fault { reason: MALFORMED, text: "the packet ends in the middle of a field" };
+const TRUNCATED: Fault = Fault {
+    reason: MALFORMED,
+    text: "the packet ends in the middle of a field",
+};
 
 pub(super) struct Reader<'a> {
     frame: &'a Bytes,
@@ -50,7 +52,9 @@ pub(super) fn varint(bytes: &[u8]) -> Result<Option<(u32, usize)>, Fault> {
             return Ok(Some((value, position + 1)));
         }
     }
-    MALFORMED.ensure(bytes.len() < 4, "a length has more than four bytes").map(|()| None)
+    MALFORMED
+        .ensure(bytes.len() < 4, "a length has more than four bytes")
+        .map(|()| None)
 }
 
 impl<'a> Reader<'a> {
@@ -106,7 +110,10 @@ impl<'a> Reader<'a> {
         let mut properties = PacketProperties::default();
         if version == Version::V5 {
             let len = usize::try_from(self.varint()?).map_err(|_| TRUNCATED)?;
-            let mut reader = Reader { frame: self.frame, rest: self.take(len)? };
+            let mut reader = Reader {
+                frame: self.frame,
+                rest: self.take(len)?,
+            };
             while !reader.is_empty() {
                 let property_id = reader.byte()?;
                 MALFORMED.ensure(
@@ -148,18 +155,24 @@ impl<'a> Reader<'a> {
             }
             CORRELATION_DATA => properties.message().correlation = Some(self.binary()?),
             SUBSCRIPTION_ID => {
-                properties.subscription_id =
-                    Some(ensure_nonzero(self.varint()?, "the subscription identifier is 0")?);
+                properties.subscription_id = Some(ensure_nonzero(
+                    self.varint()?,
+                    "the subscription identifier is 0",
+                )?);
             }
             SESSION_EXPIRY => properties.session_expiry_seconds = Some(self.read_u32()?),
             WILL_DELAY => properties.will_delay_seconds = Some(self.read_u32()?),
             RECEIVE_MAXIMUM => {
-                properties.receive_max =
-                    Some(ensure_nonzero(self.read_u16()?, "the receive maximum is 0")?);
+                properties.receive_max = Some(ensure_nonzero(
+                    self.read_u16()?,
+                    "the receive maximum is 0",
+                )?);
             }
             MAXIMUM_PACKET_SIZE => {
-                properties.packet_bytes_max =
-                    Some(ensure_nonzero(self.read_u32()?, "the maximum packet size is 0")?);
+                properties.packet_bytes_max = Some(ensure_nonzero(
+                    self.read_u32()?,
+                    "the maximum packet size is 0",
+                )?);
             }
             TOPIC_ALIAS => properties.alias = Some(self.read_u16()?),
             TOPIC_ALIAS_MAXIMUM => _ = self.read_u16()?,
@@ -180,7 +193,9 @@ impl<'a> Reader<'a> {
 
     fn flag(&mut self) -> Result<bool, Fault> {
         let byte = self.byte()?;
-        Reason::PROTOCOL_ERROR.ensure(byte <= 1, "a flag is neither 0 nor 1").map(|()| byte == 1)
+        Reason::PROTOCOL_ERROR
+            .ensure(byte <= 1, "a flag is neither 0 nor 1")
+            .map(|()| byte == 1)
     }
 
     fn read_u32(&mut self) -> Result<u32, Fault> {
@@ -207,5 +222,7 @@ impl<'a> Reader<'a> {
 }
 
 fn ensure_nonzero<T: Default + PartialEq>(value: T, text: &'static str) -> Result<T, Fault> {
-    Reason::PROTOCOL_ERROR.ensure(value != T::default(), text).map(|()| value)
+    Reason::PROTOCOL_ERROR
+        .ensure(value != T::default(), text)
+        .map(|()| value)
 }

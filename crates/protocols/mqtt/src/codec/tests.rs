@@ -30,20 +30,27 @@ fn message() -> impl Strategy<Value = Message> {
         })
     });
 
-    (text(), 0..20_000_usize, 0..3_u8, any::<bool>(), prop::option::of(properties)).prop_map(
-        |(name, size, qos, is_retained, properties)| Message {
+    (
+        text(),
+        0..20_000_usize,
+        0..3_u8,
+        any::<bool>(),
+        prop::option::of(properties),
+    )
+        .prop_map(|(name, size, qos, is_retained, properties)| Message {
             name,
             payload: vec![7; size].into(),
             qos,
             is_retained,
             properties,
             ..Message::default()
-        },
-    )
+        })
 }
 
 fn encoded(message: &Message, version: Version, bytes_max: usize) -> Option<Vec<u8>> {
-    let Message { qos, is_retained, .. } = *message;
+    let Message {
+        qos, is_retained, ..
+    } = *message;
     let outgoing = OutgoingPublish {
         message,
         qos,
@@ -54,8 +61,15 @@ fn encoded(message: &Message, version: Version, bytes_max: usize) -> Option<Vec<
         now_ms: 0,
     };
     let mut out = Vec::new();
-    encode::publish(&mut out, Recipient { version, packet_bytes_max: bytes_max }, &outgoing)
-        .then(|| [&out[..], &message.payload].concat())
+    encode::publish(
+        &mut out,
+        Recipient {
+            version,
+            packet_bytes_max: bytes_max,
+        },
+        &outgoing,
+    )
+    .then(|| [&out[..], &message.payload].concat())
 }
 
 proptest! {

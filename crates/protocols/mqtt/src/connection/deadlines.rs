@@ -28,7 +28,9 @@ impl Connection {
         self.start_delivery_deadline(is_delivery_blocked);
         // Only a large incomplete packet has a time limit, because it counts against the node's memory.
         if self.input.bytes().len() > UNCOUNTED_INPUT_BYTES {
-            self.deadlines.packet.get_or_insert_with(|| Deadline::after(PACKET_TIME));
+            self.deadlines
+                .packet
+                .get_or_insert_with(|| Deadline::after(PACKET_TIME));
         }
 
         let is_reading_paused = self.request_queue.is_full() || self.input.waits_for_memory();
@@ -36,7 +38,9 @@ impl Connection {
         if is_reading_paused && self.session.is_waiting_for_disk() && keep_alive_seconds > 0 {
             // The client's PINGREQ is not being read, so send a PINGRESP unasked every half keep-alive period.
             let period = Duration::from_millis(500 * u64::from(keep_alive_seconds));
-            self.deadlines.pingresp.get_or_insert_with(|| Deadline::after(period));
+            self.deadlines
+                .pingresp
+                .get_or_insert_with(|| Deadline::after(period));
         } else {
             self.deadlines.pingresp = None;
         }
@@ -58,7 +62,11 @@ impl Connection {
         // Deliveries have stood still for too long, so free the buffered messages. They are read from the log again later.
         if clear_if_expired(&mut self.deadlines.stall) {
             self.deadlines.is_stalled = is_delivery_blocked;
-            if is_delivery_blocked { self.session.stall() } else { self.session.release_buffers() }
+            if is_delivery_blocked {
+                self.session.stall()
+            } else {
+                self.session.release_buffers()
+            }
         }
         self.check_read_timeouts(is_reading_paused);
         Ok(())
@@ -74,7 +82,9 @@ impl Connection {
             self.is_delivery_paused()
         };
         if is_delayed {
-            self.deadlines.stall.get_or_insert_with(|| Deadline::after(STALL_TIME));
+            self.deadlines
+                .stall
+                .get_or_insert_with(|| Deadline::after(STALL_TIME));
         }
     }
 
@@ -89,7 +99,9 @@ impl Connection {
             deadlines.pingresp,
             deadlines.forced_close,
         ];
-        let Some(earliest) = candidates.into_iter().flatten().min() else { return Poll::Pending };
+        let Some(earliest) = candidates.into_iter().flatten().min() else {
+            return Poll::Pending;
+        };
 
         let timer = deadlines.timer.get_or_insert_with(|| Timer::at(earliest));
         if earliest < timer.deadline() {
@@ -109,7 +121,8 @@ impl Connection {
 
         if self.phase.is_ending() || is_reading_paused {
             // A client that the broker does not read from is not silent.
-            self.deadlines.restart_keep_alive(self.negotiated.keep_alive_seconds);
+            self.deadlines
+                .restart_keep_alive(self.negotiated.keep_alive_seconds);
         } else if is_silent {
             let error =
                 Reason::KEEP_ALIVE_TIMEOUT.error("nothing has arrived for 1.5 keep-alive periods");

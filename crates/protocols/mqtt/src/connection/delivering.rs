@@ -35,7 +35,10 @@ impl Connection {
     pub(super) fn may_deliver(&self) -> bool {
         let has_credit = self.send_window.sent_count() < self.negotiated.in_flight_max.into();
         // `Source::Arrived` means that the client has the message, so the next packet is a PUBREL. That does not count against the Receive Maximum.
-        let next = self.send_window.in_flight.get(self.send_window.sent_count());
+        let next = self
+            .send_window
+            .in_flight
+            .get(self.send_window.sent_count());
         self.output.len() < DELIVERY_BYTES_MAX
             && (has_credit
                 || next.is_some_and(|in_flight| in_flight.sent.source == Source::Arrived))
@@ -73,7 +76,10 @@ impl Connection {
                 break false;
             };
             self.session.invalidate_truncated(
-                self.send_window.in_flight.iter_mut().map(|in_flight| &mut in_flight.sent),
+                self.send_window
+                    .in_flight
+                    .iter_mut()
+                    .map(|in_flight| &mut in_flight.sent),
             );
             let now_ms = *now_ms.get_or_insert_with(|| self.now_ms());
             if self.deliver(delivery, now_ms) {
@@ -108,7 +114,11 @@ impl Connection {
     ///
     /// As with Mosquitto, a client of MQTT 5 gets a copy for each matching subscription. Node-RED depends on that.
     fn deliver(&mut self, delivery: Delivery, now_ms: i64) -> bool {
-        let Delivery { message, copies, origin } = delivery;
+        let Delivery {
+            message,
+            copies,
+            origin,
+        } = delivery;
         let (source, mut lease) = match origin {
             Origin::Unshared(source) => (source, None),
             // The session never retransmits a message of a shared subscription, so it needs no log position for it. The lease holds the message for this member until it is acknowledged.
@@ -116,7 +126,10 @@ impl Connection {
         };
 
         let mut is_sent = false;
-        if message.expires_ms.is_some_and(|expires_ms| expires_ms <= now_ms) {
+        if message
+            .expires_ms
+            .is_some_and(|expires_ms| expires_ms <= now_ms)
+        {
             Dropped::Expired.count_with_detail(&message.name);
         } else {
             let packets = copies.len().min(self.copies_max());
@@ -136,7 +149,11 @@ impl Connection {
 
     /// The most packets that the client gets for one message that matches several of its subscriptions.
     fn copies_max(&self) -> usize {
-        if self.negotiated.version == Version::V5 { COPIES_MAX } else { 1 }
+        if self.negotiated.version == Version::V5 {
+            COPIES_MAX
+        } else {
+            1
+        }
     }
 
     /// Sends one PUBLISH for these subscriptions, with their highest QoS and all their identifiers. Returns false if it is too large for the client.
@@ -152,9 +169,17 @@ impl Connection {
         lease: &mut Option<Lease>,
         now_ms: i64,
     ) -> bool {
-        let qos = subscriptions.iter().map(|options| options.qos).max().unwrap_or(0);
+        let qos = subscriptions
+            .iter()
+            .map(|options| options.qos)
+            .max()
+            .unwrap_or(0);
         let sent = SentMessage {
-            id: if qos > 0 { self.send_window.next_packet_id() } else { 0 },
+            id: if qos > 0 {
+                self.send_window.next_packet_id()
+            } else {
+                0
+            },
             qos,
             is_retained: subscriptions.iter().any(|options| options.is_retained),
             subscription_ids: subscriptions
@@ -197,7 +222,13 @@ impl Connection {
         now_ms: i64,
     ) -> bool {
         let is_dup = attempt == Attempt::Repeated;
-        let SentMessage { id, qos, is_retained, ref subscription_ids, .. } = *sent;
+        let SentMessage {
+            id,
+            qos,
+            is_retained,
+            ref subscription_ids,
+            ..
+        } = *sent;
         let outgoing = OutgoingPublish {
             message,
             qos,
@@ -232,7 +263,9 @@ impl Connection {
         // `Source::Arrived` means that the client has sent PUBREC. Any other message has to be read from the log again.
         let is_received = sent.source == Source::Arrived;
         // Cancel a running read that is no longer needed.
-        self.send_window.rereading.take_if(|reread| reread.packet_id != sent.id || is_received);
+        self.send_window
+            .rereading
+            .take_if(|reread| reread.packet_id != sent.id || is_received);
 
         if !is_received {
             let reread = self.send_window.rereading.get_or_insert_with(|| Reread {
@@ -277,8 +310,10 @@ impl Connection {
             (Ack::PubComp, Some(index))
                 if self.send_window.in_flight[index].sent.source != Source::Arrived => {}
             (_, Some(index)) => {
-                if let Some(lease) =
-                    self.send_window.remove(index).and_then(|in_flight| in_flight.lease)
+                if let Some(lease) = self
+                    .send_window
+                    .remove(index)
+                    .and_then(|in_flight| in_flight.lease)
                 {
                     lease.accept();
                 }
@@ -306,6 +341,12 @@ impl Connection {
     }
 
     fn write_pubrel(&mut self, id: u16, reason: Reason) {
-        encode::ack(self.output.tail(), self.negotiated.version, Ack::PubRel, id, reason);
+        encode::ack(
+            self.output.tail(),
+            self.negotiated.version,
+            Ack::PubRel,
+            id,
+            reason,
+        );
     }
 }

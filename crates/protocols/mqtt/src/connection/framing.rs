@@ -12,7 +12,9 @@ pub(crate) fn next_frame(
     bytes_max: usize,
     too_large_text: &'static str,
 ) -> Result<Option<Bytes>, Fault> {
-    let Some(len) = frame_len(input.bytes())? else { return Ok(None) };
+    let Some(len) = frame_len(input.bytes())? else {
+        return Ok(None);
+    };
     Reason::PACKET_TOO_LARGE.ensure(len <= bytes_max, too_large_text)?;
     Ok(input.take(len))
 }

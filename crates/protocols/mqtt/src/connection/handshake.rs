@@ -47,7 +47,10 @@ struct ConnectError {
 
 impl ConnectError {
     fn new(reason: Reason, text: impl Into<String>) -> ConnectError {
-        ConnectError { reason: Some(reason), text: text.into() }
+        ConnectError {
+            reason: Some(reason),
+            text: text.into(),
+        }
     }
 }
 
@@ -59,7 +62,10 @@ impl From<gateway::Error> for ConnectError {
             Kind::Invalid => Some(Reason::TOPIC_NAME_INVALID),
             _ => None,
         };
-        ConnectError { reason, text: error.message }
+        ConnectError {
+            reason,
+            text: error.message,
+        }
     }
 }
 
@@ -72,15 +78,25 @@ pub(crate) async fn open(
     tls: Tls,
 ) -> Option<(Box<Connection>, ConnectionPermit)> {
     let unauthenticated_permit = gateway.guard().track_unauthenticated(peer.ip())?;
-    let handshake = timeout(HANDSHAKE_TIME, read_connect_frame(&gateway, stream, peer, tls)).await;
+    let handshake = timeout(
+        HANDSHAKE_TIME,
+        read_connect_frame(&gateway, stream, peer, tls),
+    )
+    .await;
     let (mut connection, frame) = handshake?
         .inspect_err(|error| tracing::debug!(%peer, %error, "MQTT handshake failed"))
         .ok()?;
 
     let (recipient, ConnectError { reason, text }) = match codec::connect(&frame) {
         Err((version, decode_error)) => {
-            let recipient = Recipient { version: version?, packet_bytes_max: 0 };
-            (recipient, ConnectError::new(decode_error.reason, decode_error.text))
+            let recipient = Recipient {
+                version: version?,
+                packet_bytes_max: 0,
+            };
+            (
+                recipient,
+                ConnectError::new(decode_error.reason, decode_error.text),
+            )
         }
         Ok(mut connect) => {
             let connection_info = connection.connection_info;
@@ -106,7 +122,13 @@ pub(crate) async fn open(
                 }
                 Err(rejection) => {
                     let bytes_max = connect.packet_bytes_max as usize;
-                    (Recipient { version: connect.version, packet_bytes_max: bytes_max }, rejection)
+                    (
+                        Recipient {
+                            version: connect.version,
+                            packet_bytes_max: bytes_max,
+                        },
+                        rejection,
+                    )
                 }
             }
         }
@@ -138,8 +160,12 @@ async fn read_connect_frame(
         &[b"mqtt", b"http/1.1"],
     )
     .await?;
-    let mut connection =
-        NewConnection { stream, input: InputBuffer::default(), connection_info, certificate_user };
+    let mut connection = NewConnection {
+        stream,
+        input: InputBuffer::default(),
+        connection_info,
+        certificate_user,
+    };
     connection.fill().await?;
 
     // A WebSocket begins with an HTTP GET.
@@ -153,9 +179,12 @@ async fn read_connect_frame(
             message_bytes_max: config.mqtt.packet_bytes_max as usize + SOCKET_READ_BYTES_MAX,
             is_text: false,
         };
-        connection.stream =
-            Box::pin(websocket::accept(connection.stream, connection.input.take_all(), options))
-                .await?;
+        connection.stream = Box::pin(websocket::accept(
+            connection.stream,
+            connection.input.take_all(),
+            options,
+        ))
+        .await?;
         connection.fill().await?;
     }
 
@@ -164,9 +193,13 @@ async fn read_connect_frame(
     }
 
     loop {
-        match next_frame(&mut connection.input, CONNECT_BYTES_MAX, "a CONNECT has at most 128 KiB")
-            .inspect_err(|error| record_limit_error(error.reason, error.text))
-            .map_err(|frame_error| io::Error::other(frame_error.text))?
+        match next_frame(
+            &mut connection.input,
+            CONNECT_BYTES_MAX,
+            "a CONNECT has at most 128 KiB",
+        )
+        .inspect_err(|error| record_limit_error(error.reason, error.text))
+        .map_err(|frame_error| io::Error::other(frame_error.text))?
         {
             Some(frame) => return Ok((connection, frame)),
             None => connection.fill().await?,
@@ -198,11 +231,18 @@ async fn authenticate(
 ) -> Result<Caller, ConnectError> {
     let password = connect.password.as_deref().unwrap_or_default();
     let transport_identity = (connection_info, certificate_user);
-    let outcome =
-        listeners::log_in(gateway.guard(), transport_identity, connect.user.as_deref(), password)
-            .await;
+    let outcome = listeners::log_in(
+        gateway.guard(),
+        transport_identity,
+        connect.user.as_deref(),
+        password,
+    )
+    .await;
     let Some(outcome) = outcome else {
-        return Err(ConnectError::new(Reason::NOT_AUTHORIZED, "This broker needs authentication."));
+        return Err(ConnectError::new(
+            Reason::NOT_AUTHORIZED,
+            "This broker needs authentication.",
+        ));
     };
 
     outcome.map_err(|error| {
@@ -259,7 +299,10 @@ fn accept(
         connect.version,
         &Connack {
             is_session_present: resumed.is_some(),
-            assigned_id: connect.client_id.is_empty().then(|| &**session.agent().client_id()),
+            assigned_id: connect
+                .client_id
+                .is_empty()
+                .then(|| &**session.agent().client_id()),
             expiry_seconds: Some(expiry_seconds)
                 .filter(|seconds| *seconds < connect.expiry_seconds),
             packet_bytes_max: config.mqtt.packet_bytes_max,
@@ -276,6 +319,15 @@ fn accept(
         received_bytes_max: config.mqtt.packet_bytes_max,
     };
     let agent = session.agent();
-    connection.input.charge_to(agent.gateway().budget().quota_owner(agent.caller(), "mqtt"));
-    Connection::new(connection.stream, connection.input, output, negotiated, session, resumed)
+    connection
+        .input
+        .charge_to(agent.gateway().budget().quota_owner(agent.caller(), "mqtt"));
+    Connection::new(
+        connection.stream,
+        connection.input,
+        output,
+        negotiated,
+        session,
+        resumed,
+    )
 }

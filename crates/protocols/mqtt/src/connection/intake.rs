@@ -103,9 +103,16 @@ impl RequestQueue {
     ///
     /// The caller comes here during an append only if that waits for disk space. A subscription change may then overtake the queued messages.
     pub(super) fn take_subscription_change(&mut self) -> Option<Request> {
-        let search_limit = if self.active_batch.is_some() { usize::MAX } else { 1 };
+        let search_limit = if self.active_batch.is_some() {
+            usize::MAX
+        } else {
+            1
+        };
         let index = self.waiting.iter().take(search_limit).position(|queued| {
-            matches!(queued.request, Request::Subscribe(..) | Request::Unsubscribe(..))
+            matches!(
+                queued.request,
+                Request::Subscribe(..) | Request::Unsubscribe(..)
+            )
         })?;
 
         let QueuedRequest { request, bytes } = self.waiting.remove(index)?;
@@ -123,7 +130,11 @@ impl RequestQueue {
 
     /// Copies the state of incoming QoS 2 messages into `progress`: the packet ids that await a PUBREL, and the record batches that are being appended (the outbox). The cluster appends those again if this node dies.
     pub(super) fn save_to(&self, progress: &mut Progress) {
-        progress.received = self.unreleased.iter().map(|(id, checksum)| (*id, *checksum)).collect();
+        progress.received = self
+            .unreleased
+            .iter()
+            .map(|(id, checksum)| (*id, *checksum))
+            .collect();
         progress.outbox = self
             .active_batch
             .as_ref()
@@ -137,7 +148,10 @@ impl RequestQueue {
         let waiting = self.waiting.iter().filter(
             |queued| matches!(&queued.request, Request::Publish(_, message) if message.qos == 0),
         );
-        let acks = self.active_batch.iter().flat_map(|request_batch| &request_batch.acks);
+        let acks = self
+            .active_batch
+            .iter()
+            .flat_map(|request_batch| &request_batch.acks);
         let being_stored = acks.filter(|ack| ack.kind.is_none());
         for _ in 0..waiting.count() + being_stored.count() {
             Dropped::Refused.count();
@@ -154,7 +168,8 @@ impl RequestQueue {
             (1..=ALIASES_MAX).contains(&alias),
             "the topic alias is 0 or above the maximum",
         )?;
-        self.aliases.resize(self.aliases.len().max(alias.into()), String::new());
+        self.aliases
+            .resize(self.aliases.len().max(alias.into()), String::new());
 
         let alias_name = &mut self.aliases[usize::from(alias) - 1];
         if mqtt_topic.is_empty() {

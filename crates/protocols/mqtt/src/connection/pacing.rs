@@ -55,7 +55,12 @@ pub(super) struct SessionSaves {
 
 impl SessionSaves {
     pub(super) fn new(is_persistent: bool) -> SessionSaves {
-        SessionSaves { is_persistent, last_completed: 0, last_requested: 0, running: None }
+        SessionSaves {
+            is_persistent,
+            last_completed: 0,
+            last_requested: 0,
+            running: None,
+        }
     }
 
     /// Requests a save that includes all changes so far. Returns its number.

@@ -61,7 +61,11 @@ impl RequestBatchBuilder<'_> {
             Request::PubRel(packet_id) => {
                 // The released message may be in this request batch, which can still fail.
                 if self.has_qos_2
-                    && self.request_batch.acks.iter().any(|ack| ack.is_pubrec_for(packet_id))
+                    && self
+                        .request_batch
+                        .acks
+                        .iter()
+                        .any(|ack| ack.is_pubrec_for(packet_id))
                 {
                     return Err(Deferred::NextBatch);
                 }
@@ -82,7 +86,11 @@ impl RequestBatchBuilder<'_> {
                     1 => Some(Ack::PubAck),
                     _ => Some(Ack::PubRec),
                 };
-                Ok(PendingAck { kind, packet_id, outcome })
+                Ok(PendingAck {
+                    kind,
+                    packet_id,
+                    outcome,
+                })
             }
         }
     }
@@ -102,7 +110,9 @@ impl RequestBatchBuilder<'_> {
         }
 
         let qos_2_id = checksum.map(|_| packet_id);
-        let authorization = self.agent.authorize_publish(&self.config.mqtt, &message.name);
+        let authorization = self
+            .agent
+            .authorize_publish(&self.config.mqtt, &message.name);
         if authorization.is_ok() && !self.may_retain(message)? {
             Dropped::Refused
                 .count_with_detail("The retained messages have reached mqtt.max.retained.bytes.");
@@ -122,7 +132,11 @@ impl RequestBatchBuilder<'_> {
                 // Versions before 5 can reject a message only by closing the connection.
                 let is_dropped = self.version != Version::V5
                     && drops_denied_silently(&self.config.mqtt, &message.name);
-                let reason = if is_dropped { Reason::SUCCESS } else { Reason::NOT_AUTHORIZED };
+                let reason = if is_dropped {
+                    Reason::SUCCESS
+                } else {
+                    Reason::NOT_AUTHORIZED
+                };
                 Ok(Outcome::Decided(reason))
             }
             Err(error) if error.is(Kind::TooLarge) => {
@@ -133,9 +147,9 @@ impl RequestBatchBuilder<'_> {
                 Dropped::Refused.count_with_detail(&error.message);
                 Ok(Outcome::Decided(Reason::TOPIC_NAME_INVALID))
             }
-            Err(_) if self.request_batch.acks.is_empty() => {
-                Err(Deferred::Needs(BlockingRequest::CreateTopicFor(message.name.clone())))
-            }
+            Err(_) if self.request_batch.acks.is_empty() => Err(Deferred::Needs(
+                BlockingRequest::CreateTopicFor(message.name.clone()),
+            )),
             Err(_) => Err(Deferred::NextBatch),
         }
     }
@@ -160,7 +174,10 @@ impl RequestBatchBuilder<'_> {
         if self.agent.use_retained_allowance(name, bytes) {
             Ok(true)
         } else if self.request_batch.acks.is_empty() {
-            Err(Deferred::Needs(BlockingRequest::ReserveRetainedSpace(name.to_owned(), bytes)))
+            Err(Deferred::Needs(BlockingRequest::ReserveRetainedSpace(
+                name.to_owned(),
+                bytes,
+            )))
         } else {
             Err(Deferred::NextBatch)
         }
@@ -178,7 +195,13 @@ fn ends_connection(version: Version, ack: &PendingAck) -> bool {
 impl Connection {
     /// Queues a PUBLISH of `bytes` bytes for the next request batch.
     pub(super) fn queue_publish(&mut self, publish: Publish, bytes: usize) -> Result<(), Fault> {
-        let Publish { mut message, packet_id, is_dup, alias, message_expiry_seconds } = publish;
+        let Publish {
+            mut message,
+            packet_id,
+            is_dup,
+            alias,
+            message_expiry_seconds,
+        } = publish;
         // An unclean recovery of the session may have lost the PUBREL that freed this packet id. So its first use without the DUP flag is a new message, even with the same content.
         if message.qos == 2 && self.request_queue.recovered_ids.remove(&packet_id) && !is_dup {
             self.request_queue.unreleased.remove(&packet_id);
@@ -192,10 +215,13 @@ impl Connection {
             message_expiry_seconds.map(|seconds| clock.latest_ms() + 1_000 * i64::from(seconds));
 
         // The decoded topic name and user properties take memory besides the packet.
-        let user_property_bytes =
-            message.properties.as_ref().map_or(0, |properties| size_of_val(&*properties.user));
+        let user_property_bytes = message
+            .properties
+            .as_ref()
+            .map_or(0, |properties| size_of_val(&*properties.user));
         let bytes = bytes + message.name.len() + user_property_bytes;
-        self.request_queue.push(Request::Publish(packet_id, message), bytes);
+        self.request_queue
+            .push(Request::Publish(packet_id, message), bytes);
         Ok(())
     }
 
@@ -280,8 +306,12 @@ impl Connection {
             }
         }
 
-        let RequestBatchBuilder { record_batcher: packer, mut request_batch, has_qos_2, .. } =
-            builder;
+        let RequestBatchBuilder {
+            record_batcher: packer,
+            mut request_batch,
+            has_qos_2,
+            ..
+        } = builder;
         // A persistent session first saves its QoS 2 batches as its outbox, so that the cluster can append them again if this node dies.
         let is_persistent = self.session_saves.is_persistent;
         let is_outbox = has_qos_2 && is_persistent;
@@ -294,7 +324,11 @@ impl Connection {
 
         // A freed packet id also has to be stored before its PUBCOMP is sent.
         if is_outbox
-            || (is_persistent && request_batch.acks.iter().any(PendingAck::releases_packet_id))
+            || (is_persistent
+                && request_batch
+                    .acks
+                    .iter()
+                    .any(PendingAck::releases_packet_id))
         {
             request_batch.required_save = self.session_saves.request();
         }
@@ -320,8 +354,13 @@ impl Connection {
             Err(error) => Err(error),
         };
 
-        let reasons: Vec<_> = outcomes.into_iter().map(reason_of).collect::<Result<_, _>>()?;
-        let Some(request_batch) = self.request_queue.active_batch.take() else { return Ok(()) };
+        let reasons: Vec<_> = outcomes
+            .into_iter()
+            .map(reason_of)
+            .collect::<Result<_, _>>()?;
+        let Some(request_batch) = self.request_queue.active_batch.take() else {
+            return Ok(());
+        };
         self.request_queue.bytes -= request_batch.bytes;
         if !request_batch.outbox.is_empty() {
             self.save_soon();
@@ -329,7 +368,12 @@ impl Connection {
 
         let mut stored_count = 0;
         let mut can_acknowledge_all = true;
-        for PendingAck { kind, packet_id, outcome } in request_batch.acks {
+        for PendingAck {
+            kind,
+            packet_id,
+            outcome,
+        } in request_batch.acks
+        {
             let reason = match outcome {
                 Outcome::Decided(reason) => reason,
                 Outcome::AwaitsAppend(BatchIndexes { primary, copies }) => {
@@ -350,7 +394,13 @@ impl Connection {
             let Some(kind) = kind else { continue };
             // Stored messages after a rejected one are still acknowledged, or each reconnect would store them again.
             if can_acknowledge(self.negotiated.version, kind, reason) {
-                encode::ack(self.output.tail(), self.negotiated.version, kind, packet_id, reason);
+                encode::ack(
+                    self.output.tail(),
+                    self.negotiated.version,
+                    kind,
+                    packet_id,
+                    reason,
+                );
             } else {
                 can_acknowledge_all = false;
             }

@@ -20,7 +20,9 @@ impl Connection {
     /// Schedules a save for a change whose loss would only repeat messages.
     pub(super) fn save_soon(&mut self) {
         if self.session_saves.is_persistent {
-            self.deadlines.save.get_or_insert_with(|| Deadline::after(SAVE_PERIOD));
+            self.deadlines
+                .save
+                .get_or_insert_with(|| Deadline::after(SAVE_PERIOD));
         }
     }
 

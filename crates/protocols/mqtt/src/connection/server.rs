@@ -36,9 +36,17 @@ impl Server {
                 open_files_max,
             )
         };
-        tasks.spawn_supervised(&gateway.env().supervisor, evict_when_unavailable(gateway.clone()));
+        tasks.spawn_supervised(
+            &gateway.env().supervisor,
+            evict_when_unavailable(gateway.clone()),
+        );
         let counts = ConnectionCounter::new("mqtt", limits, Some(&crate::metrics::CONNECTIONS));
-        Server { gateway, tasks, counts, is_stopping: Arc::default() }
+        Server {
+            gateway,
+            tasks,
+            counts,
+            is_stopping: Arc::default(),
+        }
     }
 
     /// Serves the connections of a listener until the server stops.
@@ -52,8 +60,12 @@ impl Server {
             let handshaking = is_open
                 .then(|| Box::pin(handshake::open(gateway.clone(), stream, peer, permit, tls)));
             async move {
-                let Some(handshaking) = handshaking else { return };
-                let Some((connection, permit)) = handshaking.await else { return };
+                let Some(handshaking) = handshaking else {
+                    return;
+                };
+                let Some((connection, permit)) = handshaking.await else {
+                    return;
+                };
                 connection.run().await;
                 drop(permit);
             }
@@ -61,9 +73,10 @@ impl Server {
 
         listeners::SlowConsumerMonitor::limit_send_buffers(&listener);
         let connection_table = self.gateway.connections().clone();
-        self.tasks.spawn_supervised(&self.gateway.env().supervisor, async move {
-            listeners::accept_loop(&mut listener, &counts, Some(&connection_table), serve).await
-        });
+        self.tasks
+            .spawn_supervised(&self.gateway.env().supervisor, async move {
+                listeners::accept_loop(&mut listener, &counts, Some(&connection_table), serve).await
+            });
     }
 
     /// Stores all sessions, and ends all connections. Call it while the node still leads its partitions, because the sessions are written to them.
@@ -72,7 +85,11 @@ impl Server {
         let storing = disconnect_all_gracefully(&self.gateway);
         // A node that has lost its cluster cannot store sessions. It waits only long enough to send DISCONNECT.
         let is_unavailable = self.gateway.unavailable_reason().is_some();
-        let wait = if is_unavailable { STOP_TIME / 20 } else { STOP_TIME };
+        let wait = if is_unavailable {
+            STOP_TIME / 20
+        } else {
+            STOP_TIME
+        };
         timeout(wait, storing).await;
         self.tasks.stop().await;
     }
@@ -84,8 +101,11 @@ async fn evict_when_unavailable(gateway: Arc<Gateway>) {
     let mut unavailable_seconds = 0;
     loop {
         sleep(PERIOD).await;
-        unavailable_seconds =
-            if gateway.unavailable_reason().is_some() { unavailable_seconds + 1 } else { 0 };
+        unavailable_seconds = if gateway.unavailable_reason().is_some() {
+            unavailable_seconds + 1
+        } else {
+            0
+        };
         if unavailable_seconds == UNAVAILABLE_SECONDS_MAX {
             timeout(PERIOD, disconnect_all(&gateway)).await;
         }

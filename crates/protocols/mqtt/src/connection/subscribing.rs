@@ -20,17 +20,27 @@ struct RequestedSubscription {
 
 impl RequestedSubscription {
     fn of(request: &SubscriptionRequest) -> RequestedSubscription {
-        let SubscriptionRequest { group, subscription, .. } = request;
-        let share = group.as_ref().map(|group| format!("{group}/{}", subscription.filter));
-        RequestedSubscription { qos: subscription.qos, share }
+        let SubscriptionRequest {
+            group,
+            subscription,
+            ..
+        } = request;
+        let share = group
+            .as_ref()
+            .map(|group| format!("{group}/{}", subscription.filter));
+        RequestedSubscription {
+            qos: subscription.qos,
+            share,
+        }
     }
 
     /// The reason code in the SUBACK: the granted QoS, or an error. An exceeded limit is logged and counted.
     ///
     /// `full_shares` names the shared subscriptions that took no further member.
     fn reason(self, outcome: &gateway::Result<()>, full_shares: &[Arc<str>]) -> Reason {
-        let is_share_full =
-            self.share.is_some_and(|share| full_shares.iter().any(|full| **full == *share));
+        let is_share_full = self
+            .share
+            .is_some_and(|share| full_shares.iter().any(|full| **full == *share));
         let limit_text = match outcome {
             Ok(()) if !is_share_full => return Reason(self.qos),
             Ok(()) => "There are too many shared subscriptions, or members of one.",
@@ -56,7 +66,12 @@ impl Connection {
         let mut requests: Vec<_> = requests.into_iter().flatten().collect();
         // A Mosquitto bridge must not get its own messages back, and needs their retain flags. A shared subscription cannot have No Local.
         if self.negotiated.is_bridge {
-            for SubscriptionRequest { subscription, group, .. } in &mut requests {
+            for SubscriptionRequest {
+                subscription,
+                group,
+                ..
+            } in &mut requests
+            {
                 subscription.skips_own = group.is_none();
                 subscription.keeps_retain = true;
             }
@@ -65,8 +80,10 @@ impl Connection {
         let mut outcomes = self.session.subscribe(requests).await?.into_iter();
 
         let mut full_shares = Vec::new();
-        let has_shared =
-            requested.iter().flatten().any(|subscription| subscription.share.is_some());
+        let has_shared = requested
+            .iter()
+            .flatten()
+            .any(|subscription| subscription.share.is_some());
         // Save a membership before joining, so that the cluster can end it if this node dies.
         if has_shared && self.session.has_unsaved_subscriptions() {
             self.save_now().await?;
@@ -85,7 +102,12 @@ impl Connection {
         };
         let reasons: Vec<_> = requested.into_iter().map(reason_for).collect();
         self.hold_ack_until_saved();
-        encode::suback(self.output.tail(), self.negotiated.version, packet_id, &reasons);
+        encode::suback(
+            self.output.tail(),
+            self.negotiated.version,
+            packet_id,
+            &reasons,
+        );
         Ok(())
     }
 
@@ -98,7 +120,9 @@ impl Connection {
         if !self.session_saves.is_persistent
             && self.session.subscriptions.len() > SMALL_SESSION_SUBSCRIPTIONS_MAX
         {
-            self.deadlines.save.get_or_insert_with(|| Deadline::after(SAVE_PERIOD));
+            self.deadlines
+                .save
+                .get_or_insert_with(|| Deadline::after(SAVE_PERIOD));
         } else {
             self.hold_output_until_saved();
         }
@@ -113,6 +137,11 @@ impl Connection {
         };
         let reasons: Vec<_> = filters.iter().map(reason).collect();
         self.hold_ack_until_saved();
-        encode::unsuback(self.output.tail(), self.negotiated.version, packet_id, &reasons);
+        encode::unsuback(
+            self.output.tail(),
+            self.negotiated.version,
+            packet_id,
+            &reasons,
+        );
     }
 }

@@ -47,14 +47,27 @@ impl SendWindow {
             PACKET_ID_COUNT + u64::from(last_id) + if is_stale { PACKET_ID_COUNT / 2 } else { 0 };
         let in_flight: VecDeque<_> = sent
             .into_iter()
-            .map(|sent| InFlight { sent, sequence: 0, lease: None, unsent_message: None })
+            .map(|sent| InFlight {
+                sent,
+                sequence: 0,
+                lease: None,
+                unsent_message: None,
+            })
             .collect();
-        SendWindow { unsent_count: in_flight.len(), in_flight, issued_ids: issued, rereading: None }
+        SendWindow {
+            unsent_count: in_flight.len(),
+            in_flight,
+            issued_ids: issued,
+            rereading: None,
+        }
     }
 
     /// Copies the messages in flight into the session's `progress`, except those of shared subscriptions.
     pub(super) fn save_to(&self, progress: &mut Progress) {
-        let unshared = self.in_flight.iter().filter(|in_flight| in_flight.lease.is_none());
+        let unshared = self
+            .in_flight
+            .iter()
+            .filter(|in_flight| in_flight.lease.is_none());
         progress.sent = unshared.map(|in_flight| in_flight.sent.clone()).collect();
         progress.last_id = self.last_packet_id();
     }
@@ -78,7 +91,10 @@ impl SendWindow {
                 .front()
                 .is_some_and(|oldest| self.issued_ids - oldest.sequence >= PACKET_ID_COUNT);
             if !may_collide
-                || self.in_flight.iter().all(|in_flight| in_flight.sent.id != self.last_packet_id())
+                || self
+                    .in_flight
+                    .iter()
+                    .all(|in_flight| in_flight.sent.id != self.last_packet_id())
             {
                 return self.last_packet_id();
             }

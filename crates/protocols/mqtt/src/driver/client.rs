@@ -73,7 +73,8 @@ impl ShardClient {
     pub(crate) async fn wait_for_session_tasks(&self) {
         loop {
             let mut is_busy = false;
-            self.local_shards.inspect_all(|shard| is_busy |= shard.is_busy());
+            self.local_shards
+                .inspect_all(|shard| is_busy |= shard.is_busy());
             if !is_busy {
                 return;
             }
@@ -96,10 +97,16 @@ impl ShardClient {
         position: Position,
     ) -> Result<PartitionOffsets> {
         let offsets = Vec::from_iter(
-            partitions.iter().map(|partition| self.resolve_offset(partition.id, position)),
+            partitions
+                .iter()
+                .map(|partition| self.resolve_offset(partition.id, position)),
         );
         let offsets = try_join_all(offsets).await?;
-        Ok(partitions.iter().map(|partition| partition.id).zip(offsets).collect())
+        Ok(partitions
+            .iter()
+            .map(|partition| partition.id)
+            .zip(offsets)
+            .collect())
     }
 
     /// The topic that a mapping names. It is created if it is missing.
@@ -107,12 +114,18 @@ impl ShardClient {
         &self,
         mapping: &MqttMappingRule,
     ) -> Result<Arc<TopicImage>> {
-        self.ensure_topic(&mapping.topic, self.replicas.create_mqtt_topic(&mapping.topic)).await
+        self.ensure_topic(
+            &mapping.topic,
+            self.replicas.create_mqtt_topic(&mapping.topic),
+        )
+        .await
     }
 
     /// Creates the topic of the session shards if it is missing.
     pub(crate) async fn ensure_shards(&self) -> Result<()> {
-        self.ensure_topic(SESSIONS_TOPIC, self.replicas.auto_create(SESSIONS_TOPIC)).await.map(drop)
+        self.ensure_topic(SESSIONS_TOPIC, self.replicas.auto_create(SESSIONS_TOPIC))
+            .await
+            .map(drop)
     }
 
     pub(crate) fn shard_of(&self, key: &str) -> Result<i32> {
@@ -140,8 +153,12 @@ impl ShardClient {
     }
 
     async fn call_shard(&self, shard_index: i32, request: Request) -> Result<Reply> {
-        self.call_shard_until(shard_index, request, self.router.deadlines_after(CALL_TIME_MAX))
-            .await
+        self.call_shard_until(
+            shard_index,
+            request,
+            self.router.deadlines_after(CALL_TIME_MAX),
+        )
+        .await
     }
 
     /// Sends a request to the leader of shard `shard_index`, which is a partition of the sessions topic.
@@ -157,17 +174,26 @@ impl ShardClient {
         let topic_partition = (SESSIONS_TOPIC.into(), shard_index);
         Ok(self
             .router
-            .call_leader(&topic_partition, &ShardRequest(shard_index, request), deadlines)
+            .call_leader(
+                &topic_partition,
+                &ShardRequest(shard_index, request),
+                deadlines,
+            )
             .await?
             .unwrap_envelope())
     }
 
     /// Sends a request to all shards. There are none before MQTT is first used.
     pub(crate) async fn call_all_shards(&self, request: Request) -> Result<Vec<Reply>> {
-        let count =
-            self.node().image().topic(SESSIONS_TOPIC).map_or(0, |topic| topic.partitions.len());
+        let count = self
+            .node()
+            .image()
+            .topic(SESSIONS_TOPIC)
+            .map_or(0, |topic| topic.partitions.len());
         try_join_all(
-            (0..).take(count).map(|shard_index| self.call_shard(shard_index, request.clone())),
+            (0..)
+                .take(count)
+                .map(|shard_index| self.call_shard(shard_index, request.clone())),
         )
         .await
     }
@@ -181,7 +207,11 @@ impl ShardClient {
         after: &str,
         barrier: PartitionOffsets,
     ) -> Result<Page> {
-        let request = Request::Retained { filter: filter.into(), after: after.to_owned(), barrier };
+        let request = Request::Retained {
+            filter: filter.into(),
+            after: after.to_owned(),
+            barrier,
+        };
         let replies = match self.shard_of(filter) {
             // A filter without wildcards names one MQTT topic, which only one shard can have.
             Ok(shard_index) if names::is_valid_topic(filter) => {
@@ -192,16 +222,23 @@ impl ShardClient {
 
         let mut merged = Page::default();
         for reply in replies {
-            let Reply::Page(page) = reply else { return Err(incomplete_response()) };
+            let Reply::Page(page) = reply else {
+                return Err(incomplete_response());
+            };
             merged.found.extend(page.found);
             merged.resume = merged.resume.into_iter().chain(page.resume).min();
         }
 
         // Each shard's page ends at its own `resume` topic. Cut the result at the earliest of those, because that shard's later messages are still missing.
         merged.found.retain(|retained| {
-            merged.resume.as_ref().is_none_or(|last| retained.message.name <= *last)
+            merged
+                .resume
+                .as_ref()
+                .is_none_or(|last| retained.message.name <= *last)
         });
-        merged.found.sort_unstable_by(|one, other| one.message.name.cmp(&other.message.name));
+        merged
+            .found
+            .sort_unstable_by(|one, other| one.message.name.cmp(&other.message.name));
         Ok(merged)
     }
 
@@ -237,6 +274,10 @@ impl ShardClient {
     async fn try_evict(&self, node: NodeId, tokens: Vec<u64>, reason: Eviction) -> bool {
         let request = Evict(tokens, reason);
         self.node().image().is_alive(node)
-            && self.router.call_node(node, &request, EVICTION_TIMEOUT).await.is_ok()
+            && self
+                .router
+                .call_node(node, &request, EVICTION_TIMEOUT)
+                .await
+                .is_ok()
     }
 }

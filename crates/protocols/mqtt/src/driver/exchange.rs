@@ -30,13 +30,18 @@ impl ExchangeTopic<'_> {
             return topology.route_shared(routing_key, &|_| true);
         }
         let exchange = exchange_resource(DEFAULT_HOST, SHARED_EXCHANGE);
-        if self.guard.denying_acl(publisher, Action::Write, &exchange).is_some() {
+        if self
+            .guard
+            .denying_acl(publisher, Action::Write, &exchange)
+            .is_some()
+        {
             return Vec::new();
         }
         let (principal, _) = publisher;
         let user = principal.strip_prefix("User:").unwrap_or(principal);
-        let permission =
-            topology.parameters().topic_permission(user, &Name::new(DEFAULT_HOST, SHARED_EXCHANGE));
+        let permission = topology
+            .parameters()
+            .topic_permission(user, &Name::new(DEFAULT_HOST, SHARED_EXCHANGE));
         if permission.is_some_and(|permission| !permission.may_write(routing_key)) {
             return Vec::new();
         }
@@ -52,11 +57,14 @@ impl ExchangeTopic<'_> {
     ///
     /// A binding is that user's subscription, so a denial applies to it as to an MQTT subscriber.
     fn is_denied_to_binding(&self, topology: &Topology, binding: &Binding) -> bool {
-        topology.author(&Route::Binding(binding.clone())).is_some_and(|author| {
-            let identity = (&*author.principal, author.address, "");
-            let decision =
-                self.guard.explain_mqtt_topic(identity, Action::Read, (self.name, self.topic));
-            matches!(decision, AccessDecision::Acl(acl) if !acl.allows)
-        })
+        topology
+            .author(&Route::Binding(binding.clone()))
+            .is_some_and(|author| {
+                let identity = (&*author.principal, author.address, "");
+                let decision =
+                    self.guard
+                        .explain_mqtt_topic(identity, Action::Read, (self.name, self.topic));
+                matches!(decision, AccessDecision::Acl(acl) if !acl.allows)
+            })
     }
 }

@@ -82,8 +82,14 @@ impl Drop for RunningFetcher {
 
 impl State {
     fn position(&self, partition: PartitionId) -> Option<i64> {
-        Some(self.fetchers.get(&partition)?.fetcher.position.load(Ordering::Acquire))
-            .filter(|position| *position != UNKNOWN_OFFSET)
+        Some(
+            self.fetchers
+                .get(&partition)?
+                .fetcher
+                .position
+                .load(Ordering::Acquire),
+        )
+        .filter(|position| *position != UNKNOWN_OFFSET)
     }
 }
 
@@ -133,14 +139,18 @@ impl Fanout {
         let mut state = self.state.write();
         // Refresh before adding the new subscriptions. Otherwise the fetcher of a new partition would start at its end, and older subscriptions would miss its first records.
         if state.filters.is_empty()
-            || partitions.iter().any(|partition| !state.fetchers.contains_key(&partition.id))
+            || partitions
+                .iter()
+                .any(|partition| !state.fetchers.contains_key(&partition.id))
         {
             self.refresh_fetchers(&mut state);
         }
 
         for (subscription_key, filter) in subscriptions {
             state.filters.update(filter, |inboxes| {
-                inboxes.get_or_insert_default().insert(subscription_key, inbox.clone())
+                inboxes
+                    .get_or_insert_default()
+                    .insert(subscription_key, inbox.clone())
             });
         }
 
@@ -163,14 +173,17 @@ impl Fanout {
     ) {
         let mut state = None;
         for (subscription_key, filter) in subscriptions {
-            state.get_or_insert_with(|| self.state.write()).filters.update(filter, |inboxes| {
-                if let Some(by_subscription_key) = inboxes {
-                    let was_present = by_subscription_key.remove(&subscription_key).is_some();
-                    if was_present && by_subscription_key.is_empty() {
-                        *inboxes = None;
+            state
+                .get_or_insert_with(|| self.state.write())
+                .filters
+                .update(filter, |inboxes| {
+                    if let Some(by_subscription_key) = inboxes {
+                        let was_present = by_subscription_key.remove(&subscription_key).is_some();
+                        if was_present && by_subscription_key.is_empty() {
+                            *inboxes = None;
+                        }
                     }
-                }
-            });
+                });
         }
     }
 
@@ -178,8 +191,11 @@ impl Fanout {
     ///
     /// Returns false, and changes nothing, if the fetcher is past the cursor or has no position.
     pub(crate) fn rejoin(&self, inbox: &Inbox, partition: PartitionId, cursor: i64) -> bool {
-        let can_join =
-            |state: &State| state.position(partition).is_some_and(|position| position <= cursor);
+        let can_join = |state: &State| {
+            state
+                .position(partition)
+                .is_some_and(|position| position <= cursor)
+        };
         if !can_join(&self.state.read()) {
             return false;
         }
@@ -203,7 +219,9 @@ impl Fanout {
             .fetchers
             .iter()
             .filter(|(_, running)| accepts_prefix(&running.fetcher.mapped.lock().mapping.prefix));
-        selected.filter_map(|(id, _)| Some((*id, state.position(*id)?))).collect()
+        selected
+            .filter_map(|(id, _)| Some((*id, state.position(*id)?)))
+            .collect()
     }
 
     /// The leader epoch of the fetch position in each partition that this node fetches for subscribers. `accepts_prefix` selects the partitions by the MQTT topic prefix that is mapped to their topic.
@@ -216,7 +234,9 @@ impl Fanout {
             .fetchers
             .iter()
             .filter(|(_, running)| accepts_prefix(&running.fetcher.mapped.lock().mapping.prefix));
-        selected.map(|(id, running)| (*id, running.fetcher.epoch.load(Ordering::Acquire))).collect()
+        selected
+            .map(|(id, running)| (*id, running.fetcher.epoch.load(Ordering::Acquire)))
+            .collect()
     }
 
     /// Whether the partition's log may have been truncated, and its fetcher has not yet found out at which offset.
@@ -227,8 +247,11 @@ impl Fanout {
             .fetchers
             .get(&partition)
             .map(|running| running.fetcher.epoch.load(Ordering::Acquire));
-        fetcher_epoch
-            .is_some_and(|epoch| self.shard_client.latest_valid_epoch(partition, epoch).is_none())
+        fetcher_epoch.is_some_and(|epoch| {
+            self.shard_client
+                .latest_valid_epoch(partition, epoch)
+                .is_none()
+        })
     }
 
     /// Starts a fetcher for each partition that a subscription on this node can match, and stops those that were not needed for `MAPPING_GRACE_MS`. A mapping assigns a prefix of MQTT topics to a Kafka topic.
@@ -244,7 +267,10 @@ impl Fanout {
             .collect();
         let mut subscribed_partitions =
             mapping::mapped_partitions(self.shard_client.node(), |_| true);
-        let partitions = subscribed_partitions.iter().map(|partition| partition.id).collect();
+        let partitions = subscribed_partitions
+            .iter()
+            .map(|partition| partition.id)
+            .collect();
         subscribed_partitions
             .retain(|partition| state.filters.overlaps_prefix(&partition.mapping.prefix));
 
@@ -260,12 +286,18 @@ impl Fanout {
                 None => self.start_fetcher(
                     state,
                     &mapped,
-                    if is_newer_than_mapping { 0 } else { UNKNOWN_OFFSET },
+                    if is_newer_than_mapping {
+                        0
+                    } else {
+                        UNKNOWN_OFFSET
+                    },
                 ),
             }
         }
 
-        state.fetchers.retain(|_, running| now_ms < running.last_needed_ms + MAPPING_GRACE_MS);
+        state
+            .fetchers
+            .retain(|_, running| now_ms < running.last_needed_ms + MAPPING_GRACE_MS);
         state.checked_ms = now_ms;
         state.topics = topics;
         state.partitions = partitions;
@@ -286,12 +318,17 @@ impl Fanout {
             position: position.into(),
             epoch,
         });
-        let task = self
-            .shard_client
-            .spawn(self.clone().run_fetcher(fetcher.clone(), state.checked_ms - MAPPING_GRACE_MS));
+        let task = self.shard_client.spawn(
+            self.clone()
+                .run_fetcher(fetcher.clone(), state.checked_ms - MAPPING_GRACE_MS),
+        );
         state.fetchers.insert(
             mapped.id,
-            RunningFetcher { fetcher, task, last_needed_ms: self.shard_client.now_ms() },
+            RunningFetcher {
+                fetcher,
+                task,
+                last_needed_ms: self.shard_client.now_ms(),
+            },
         );
     }
 
@@ -318,10 +355,15 @@ impl Fanout {
         let last_seen_epoch = fetcher.epoch.load(Ordering::Acquire);
         let (response, epoch) = match fetcher.position.load(Ordering::Acquire) {
             UNKNOWN_OFFSET
-                if self.shard_client.latest_valid_epoch(mapped.id, last_seen_epoch).is_some() =>
+                if self
+                    .shard_client
+                    .latest_valid_epoch(mapped.id, last_seen_epoch)
+                    .is_some() =>
             {
-                let start =
-                    self.shard_client.resolve_offset(mapped.id, Position::Time(since_ms)).await?;
+                let start = self
+                    .shard_client
+                    .resolve_offset(mapped.id, Position::Time(since_ms))
+                    .await?;
                 (records::Offset(start).into(), last_seen_epoch)
             }
             from => {
@@ -331,7 +373,10 @@ impl Fanout {
                     .await?
                 {
                     ReadOutcome::Records(response, epoch) => (response, epoch),
-                    ReadOutcome::Truncated(EpochBoundary { end_offset: end, epoch }) => {
+                    ReadOutcome::Truncated(EpochBoundary {
+                        end_offset: end,
+                        epoch,
+                    }) => {
                         // No subscription begins or rejoins in between.
                         let _state = self.state.write();
                         self.shard_client.inboxes.notify_truncation(mapped.id, end);

@@ -101,7 +101,9 @@ impl SuspendedMessages {
         let share = &self.share;
         if let Ok(Reply::Members(members)) =
             Box::pin(shard_client.call(share, Request::Members(share.clone()))).await
-            && !self.offline_members.is_subset(&members.iter().map(|(member, _)| *member).collect())
+            && !self
+                .offline_members
+                .is_subset(&members.iter().map(|(member, _)| *member).collect())
         {
             self.release();
         }
@@ -130,12 +132,19 @@ impl SuspendedMessages {
         let names = BTreeSet::from_iter(undeliverable.iter().map(|(_, name)| &**name));
         let readers = self.reader_states(shard_client, topic, names).await;
         // Forget the messages whose suspension has ended.
-        while self.messages.pop_front_if(|(end, _)| end.has_passed()).is_some() {}
+        while self
+            .messages
+            .pop_front_if(|(end, _)| end.has_passed())
+            .is_some()
+        {}
 
         let mut undelivered_count = 0;
         let mut for_other_nodes = 0;
         for (offset, name) in &undeliverable {
-            let key = LeaseKey { offset: *offset, token: lease_token };
+            let key = LeaseKey {
+                offset: *offset,
+                token: lease_token,
+            };
             let disposition = match readers.as_ref().and_then(|readers| readers.get(&**name)) {
                 None => Disposition::Suspend(pause.max(RETRY_BACKOFF)),
                 Some(ReaderState::Ready) => {
@@ -144,8 +153,12 @@ impl SuspendedMessages {
                 }
                 Some(ReaderState::Offline) => {
                     // A suspension gives the lease the next token.
-                    let suspended = LeaseKey { token: lease_token.saturating_add(1), ..key };
-                    self.messages.push_back((Deadline::after(SHARED_SUSPEND_TIME), suspended));
+                    let suspended = LeaseKey {
+                        token: lease_token.saturating_add(1),
+                        ..key
+                    };
+                    self.messages
+                        .push_back((Deadline::after(SHARED_SUSPEND_TIME), suspended));
                     undelivered_count += 1;
                     Disposition::Suspend(SHARED_SUSPEND_TIME)
                 }
@@ -179,15 +192,23 @@ impl SuspendedMessages {
             names: names.iter().map(|name| (*name).into()).collect(),
         };
 
-        let mut readers: BTreeMap<_, _> =
-            names.iter().map(|name| (*name, ReaderState::Nobody)).collect();
+        let mut readers: BTreeMap<_, _> = names
+            .iter()
+            .map(|name| (*name, ReaderState::Nobody))
+            .collect();
         let mut connected = BTreeSet::new();
         for response in call_live_nodes(shard_client, readiness_request).await {
-            let Reply::MemberReadiness(members, readiness) = response.ok()? else { return None };
+            let Reply::MemberReadiness(members, readiness) = response.ok()? else {
+                return None;
+            };
             connected.extend(members);
             for (reader_state, is_ready_on_node) in readers.values_mut().zip(readiness) {
                 let state_on_node = is_ready_on_node.map(|is_ready| {
-                    if is_ready { ReaderState::Ready } else { ReaderState::Offline }
+                    if is_ready {
+                        ReaderState::Ready
+                    } else {
+                        ReaderState::Offline
+                    }
                 });
                 *reader_state =
                     state_on_node.map_or(*reader_state, |state| state.max(*reader_state));
@@ -199,20 +220,29 @@ impl SuspendedMessages {
         let Reply::Members(all_members) = shard_client.call(share, request).await.ok()? else {
             return None;
         };
-        let (offline_members, offline_logins): (Vec<_>, Vec<_>) =
-            all_members.into_iter().filter(|(member, _)| !connected.contains(member)).unzip();
+        let (offline_members, offline_logins): (Vec<_>, Vec<_>) = all_members
+            .into_iter()
+            .filter(|(member, _)| !connected.contains(member))
+            .unzip();
         self.offline_members.extend(offline_members);
 
-        for (name, reader_state) in
-            readers.iter_mut().filter(|(_, reader_state)| **reader_state == ReaderState::Nobody)
+        for (name, reader_state) in readers
+            .iter_mut()
+            .filter(|(_, reader_state)| **reader_state == ReaderState::Nobody)
         {
-            let is_denied = |MemberLogin { principal, connection }: &MemberLogin| match connection {
-                Some(LastConnection { address, client }) => {
-                    shard_client.guard.denies_mqtt_topic((principal, *address, client), name)
-                }
+            let is_denied = |MemberLogin {
+                                 principal,
+                                 connection,
+                             }: &MemberLogin| match connection {
+                Some(LastConnection { address, client }) => shard_client
+                    .guard
+                    .denies_mqtt_topic((principal, *address, client), name),
                 None => shard_client.guard.hides_mqtt_topic(principal, name),
             };
-            if !offline_logins.iter().all(|login| login.as_ref().is_some_and(is_denied)) {
+            if !offline_logins
+                .iter()
+                .all(|login| login.as_ref().is_some_and(is_denied))
+            {
                 *reader_state = ReaderState::Offline;
             }
         }

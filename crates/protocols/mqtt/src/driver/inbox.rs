@@ -179,8 +179,14 @@ impl State {
             .binary_search_by_key(&partition, |cursor| cursor.partition)
             .unwrap_or_else(|index| {
                 self.cursors.reserve_exact(1);
-                self.cursors
-                    .insert(index, PartitionCursor { partition, next_offset: 0, is_behind: false });
+                self.cursors.insert(
+                    index,
+                    PartitionCursor {
+                        partition,
+                        next_offset: 0,
+                        is_behind: false,
+                    },
+                );
                 index
             });
         &mut self.cursors[index]
@@ -233,7 +239,11 @@ impl Inbox {
         state.bytes += entry.chunk.bytes;
         state.entries.push_back(entry);
         let count = state.entries.len();
-        let bytes_max = if is_memory_low { WAITING_DELIVERY_BYTES_MAX } else { INBOX_BYTES_MAX };
+        let bytes_max = if is_memory_low {
+            WAITING_DELIVERY_BYTES_MAX
+        } else {
+            INBOX_BYTES_MAX
+        };
         // A single entry is always allowed, however large it is.
         let is_full = (count > 1 && state.bytes > bytes_max) || count > INBOX_CHUNKS_MAX;
         if state.is_stalled || is_full {
@@ -259,10 +269,15 @@ impl Inbox {
         let mut state = self.0.lock();
         let has_capacity = !state.is_stalled && state.leased_bytes < WAITING_DELIVERY_BYTES_MAX;
         if !has_capacity
-            && !state.capacity_waiters.iter().any(|waiter| Arc::ptr_eq(waiter, capacity_freed))
+            && !state
+                .capacity_waiters
+                .iter()
+                .any(|waiter| Arc::ptr_eq(waiter, capacity_freed))
         {
             // Drop the waiters that only this list still refers to.
-            state.capacity_waiters.retain(|waiter| Arc::strong_count(waiter) > 1);
+            state
+                .capacity_waiters
+                .retain(|waiter| Arc::strong_count(waiter) > 1);
             state.capacity_waiters.push(capacity_freed.clone());
         }
         has_capacity
@@ -316,26 +331,38 @@ impl Inbox {
         state.leased = VecDeque::new();
         state.leased_bytes = 0;
         if let Some((partition, next)) = unsent {
-            *state.cursor_mut(partition) =
-                PartitionCursor { partition, next_offset: next, is_behind: true };
+            *state.cursor_mut(partition) = PartitionCursor {
+                partition,
+                next_offset: next,
+                is_behind: true,
+            };
         }
     }
 
     /// Sets the session's cursor in a partition to `next_offset`, from where it reads the log by itself.
     pub(crate) fn set_behind_cursor(&self, partition: PartitionId, next_offset: i64) {
-        *self.0.lock().cursor_mut(partition) =
-            PartitionCursor { partition, next_offset, is_behind: true };
+        *self.0.lock().cursor_mut(partition) = PartitionCursor {
+            partition,
+            next_offset,
+            is_behind: true,
+        };
     }
 
     /// Sets the session's cursor in a partition to `next_offset`, from where the node's fetcher fills the inbox.
     pub(crate) fn set_live_cursor(&self, partition: PartitionId, next_offset: i64) {
-        *self.0.lock().cursor_mut(partition) =
-            PartitionCursor { partition, next_offset, is_behind: false };
+        *self.0.lock().cursor_mut(partition) = PartitionCursor {
+            partition,
+            next_offset,
+            is_behind: false,
+        };
     }
 
     /// Drops the truncations of the partitions that `is_past` accepts.
     pub(crate) fn discard_truncations(&self, is_past: impl Fn(PartitionId) -> bool) {
-        self.0.lock().truncations.retain(|(partition, _)| !is_past(*partition));
+        self.0
+            .lock()
+            .truncations
+            .retain(|(partition, _)| !is_past(*partition));
     }
 
     pub(crate) fn take_truncations(&self) -> PartitionOffsets {
@@ -348,11 +375,18 @@ impl Inbox {
     pub(crate) fn rewind(&self, partition: PartitionId, end: i64, unsent: Option<i64>) -> bool {
         let mut state = self.0.lock();
         // The buffered records may be among those that the log has lost.
-        if state.entries.iter().any(|entry| entry.chunk.partition == partition) {
+        if state
+            .entries
+            .iter()
+            .any(|entry| entry.chunk.partition == partition)
+        {
             state.discard_entries();
         }
 
-        let Some(cursor) = state.cursors.iter_mut().find(|cursor| cursor.partition == partition)
+        let Some(cursor) = state
+            .cursors
+            .iter_mut()
+            .find(|cursor| cursor.partition == partition)
         else {
             return false;
         };
@@ -367,7 +401,10 @@ impl Inbox {
     }
 
     pub(crate) fn remove_cursor(&self, partition: PartitionId) {
-        self.0.lock().cursors.retain(|cursor| cursor.partition != partition);
+        self.0
+            .lock()
+            .cursors
+            .retain(|cursor| cursor.partition != partition);
     }
 
     /// Picks a partition in which the session lags behind the node's fetcher and that `may_read` accepts, and returns it with its next offset. A rising `rotation` picks them round-robin.
@@ -412,7 +449,11 @@ impl Inbox {
     /// Returns why the connection has to end, if it has to. It also registers the waker that new messages use.
     pub(crate) fn poll_eviction(&self, context: &Context<'_>) -> Poll<Eviction> {
         let mut state = self.0.lock();
-        if state.waker.as_ref().is_none_or(|waker| !waker.will_wake(context.waker())) {
+        if state
+            .waker
+            .as_ref()
+            .is_none_or(|waker| !waker.will_wake(context.waker()))
+        {
             state.waker = Some(context.waker().clone());
         }
         state.eviction.map_or(Poll::Pending, Poll::Ready)
@@ -441,7 +482,11 @@ impl Inboxes {
     pub(crate) fn notify_truncation(&self, partition: PartitionId, end: i64) {
         for inbox in self.0.lock().values() {
             let mut state = inbox.0.lock();
-            match state.truncations.iter_mut().find(|(id, _)| *id == partition) {
+            match state
+                .truncations
+                .iter_mut()
+                .find(|(id, _)| *id == partition)
+            {
                 Some((_, pending_end)) => *pending_end = end.min(*pending_end),
                 None => state.truncations.push((partition, end)),
             }

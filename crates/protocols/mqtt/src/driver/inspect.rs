@@ -52,15 +52,19 @@ impl Inspect for SessionInspector {
             let mut readers = Vec::new();
             let mut shares = Vec::new();
             let mut has_sessions = false;
-            shard_client.drivers.for_each_machine(|shard: &SessionShard| {
-                has_sessions |= shard.stats().sessions > 0;
-            });
+            shard_client
+                .drivers
+                .for_each_machine(|shard: &SessionShard| {
+                    has_sessions |= shard.stats().sessions > 0;
+                });
 
             let scanning = async {
                 let barrier = shard_client
                     .end_offsets(&mapping::mapped_partitions(shard_client.node(), |_| true))
                     .await?;
-                shard_client.call_all_shards(Request::wait_for_scan(barrier)).await
+                shard_client
+                    .call_all_shards(Request::wait_for_scan(barrier))
+                    .await
             };
             if includes_all && has_sessions {
                 drop(timeout(INSPECT_TIMEOUT, Box::pin(scanning)).await);
@@ -68,16 +72,23 @@ impl Inspect for SessionInspector {
 
             let image = shard_client.node().image();
             let deadline = shard_client.router.now() + INSPECT_TIMEOUT;
-            shard_client.drivers.for_each_machine(|shard: &SessionShard| {
-                if includes_all {
-                    readers.extend(
-                        shard.sessions().flat_map(|view| backlogs(&image, view)).take(BACKLOGS_MAX),
-                    );
-                    shares.extend(
-                        shard.shares().map(|(name, generation)| (name.clone(), generation.clone())),
-                    );
-                }
-            });
+            shard_client
+                .drivers
+                .for_each_machine(|shard: &SessionShard| {
+                    if includes_all {
+                        readers.extend(
+                            shard
+                                .sessions()
+                                .flat_map(|view| backlogs(&image, view))
+                                .take(BACKLOGS_MAX),
+                        );
+                        shares.extend(
+                            shard
+                                .shares()
+                                .map(|(name, generation)| (name.clone(), generation.clone())),
+                        );
+                    }
+                });
 
             let pending = shares
                 .iter()
@@ -86,7 +97,10 @@ impl Inspect for SessionInspector {
                 pending.map(|pending| count_share_backlog(inspector, pending, deadline)),
             );
             readers.extend(
-                stream::iter(counting).buffered(CONCURRENT_COUNTS).collect::<Vec<_>>().await,
+                stream::iter(counting)
+                    .buffered(CONCURRENT_COUNTS)
+                    .collect::<Vec<_>>()
+                    .await,
             );
             readers
         })
@@ -106,7 +120,10 @@ impl Inspect for SessionInspector {
 
             let name = mqtt_topic_of(
                 &mapped.mapping,
-                &Record { key: location.key.as_deref(), ..Record::default() },
+                &Record {
+                    key: location.key.as_deref(),
+                    ..Record::default()
+                },
             );
             let mut statuses = Vec::new();
             let mut shares = Vec::new();
@@ -130,8 +147,9 @@ impl Inspect for SessionInspector {
 
                 statuses.extend(matching_statuses.take(STATUSES_MAX));
                 if location.offset.is_none() {
-                    let near_misses =
-                        shard.sessions().filter_map(|view| near_miss(view, &name, location));
+                    let near_misses = shard
+                        .sessions()
+                        .filter_map(|view| near_miss(view, &name, location));
                     statuses.extend(near_misses.take(NEAR_MISSES_MAX));
                 }
                 let matching = shard
@@ -146,22 +164,27 @@ impl Inspect for SessionInspector {
             });
 
             let share_queries =
-                shares.into_iter().take(STATUSES_MAX).map(|(reader, queue)| async move {
-                    if location.offset.is_some_and(|offset| {
-                        Some(Offset(offset)) < anchored::start_offset_of(&queue)
-                    }) {
-                        DeliveryStatus::new(
-                            reader,
-                            DeliveryState::Skipped,
-                            "the share began after this message",
-                        )
-                    } else {
-                        DeliveryStatus {
-                            holder: None,
-                            ..inspector.delivery_status_in_queue(reader, &queue, location).await
+                shares
+                    .into_iter()
+                    .take(STATUSES_MAX)
+                    .map(|(reader, queue)| async move {
+                        if location.offset.is_some_and(|offset| {
+                            Some(Offset(offset)) < anchored::start_offset_of(&queue)
+                        }) {
+                            DeliveryStatus::new(
+                                reader,
+                                DeliveryState::Skipped,
+                                "the share began after this message",
+                            )
+                        } else {
+                            DeliveryStatus {
+                                holder: None,
+                                ..inspector
+                                    .delivery_status_in_queue(reader, &queue, location)
+                                    .await
+                            }
                         }
-                    }
-                });
+                    });
             let shared: Vec<_> = stream::iter(Vec::from_iter(share_queries))
                 .buffered(CONCURRENT_COUNTS)
                 .collect()
@@ -201,11 +224,17 @@ impl Inspect for SessionInspector {
         let kind = pending.reader.backlog.kind.strip_prefix("mqtt-")?;
         let mapping = mapping::find(self.0.node(), pending.partition).map(|mapped| mapped.mapping);
         Some(Box::new(move |record| {
-            let Some(name) = mapping.as_ref().map(|mapping| mqtt_topic_of(mapping, record)) else {
+            let Some(name) = mapping
+                .as_ref()
+                .map(|mapping| mqtt_topic_of(mapping, record))
+            else {
                 return false;
             };
             // Nothing with QoS 0 waits for a session.
-            pending.filter_terms.iter().any(|filter| names::matches(filter, &name))
+            pending
+                .filter_terms
+                .iter()
+                .any(|filter| names::matches(filter, &name))
                 && (kind == "share" || !has_qos_0(record))
         }))
     }
@@ -227,7 +256,12 @@ impl Inspect for SessionInspector {
         let config = gateway.config();
         let identity = (&*query.principal, query.address, &*query.client_id);
         let topic = &config.mqtt.rule_for(name).topic;
-        Some(gateway.guard().explain_mqtt_topic(identity, query.action, (name, topic)).into())
+        Some(
+            gateway
+                .guard()
+                .explain_mqtt_topic(identity, query.action, (name, topic))
+                .into(),
+        )
     }
 
     /// Explains in which topics a message to an MQTT topic would be stored, without publishing it. `None` for other protocols.
@@ -306,10 +340,13 @@ async fn count_share_backlog(
     let time_left = deadline.saturating_sub(inspector.internal_client.router.now());
     let counted = inspector.scan_backlog(pending, 0, time_left).await;
     let backlog = &mut reader.backlog;
-    (backlog.waiting, backlog.in_flight) =
-        counted.as_ref().map(|count| (count.waiting, count.in_flight)).unzip();
-    (backlog.oldest, backlog.estimated) =
-        counted.map_or((None, false), |count| (count.oldest_timestamp, count.is_estimate));
+    (backlog.waiting, backlog.in_flight) = counted
+        .as_ref()
+        .map(|count| (count.waiting, count.in_flight))
+        .unzip();
+    (backlog.oldest, backlog.estimated) = counted.map_or((None, false), |count| {
+        (count.oldest_timestamp, count.is_estimate)
+    });
     reader
 }
 
@@ -322,8 +359,11 @@ fn pending_for_session(image: &Image, view: SessionView<'_>) -> Vec<ReaderProgre
             .filter(|waiting| waiting.partition == partition)
             .map(|waiting| waiting.first)
             .min();
-        let unacked_offsets =
-            view.sent().filter(|(id, _)| *id == partition).map(|(_, offset)| offset).collect();
+        let unacked_offsets = view
+            .sent()
+            .filter(|(id, _)| *id == partition)
+            .map(|(_, offset)| offset)
+            .collect();
         let selector = view.filters().map(str::to_owned).collect();
         Some(ReaderProgress {
             reader,
@@ -349,12 +389,19 @@ fn share_reader(name: &str, topic: &str) -> ReaderBacklog {
 }
 
 fn share_queue_name(generation: &Generation, partition: PartitionId) -> Arc<str> {
-    anchored::queue_name(generation.id, partition_value(&generation.starts, partition).unwrap_or(0))
+    anchored::queue_name(
+        generation.id,
+        partition_value(&generation.starts, partition).unwrap_or(0),
+    )
 }
 
 fn session_reader(view: SessionView<'_>, topic: &str) -> ReaderBacklog {
-    let mut reader =
-        ReaderBacklog::new("mqtt-session", view.client, Some(topic), RequiredPermission::Cluster);
+    let mut reader = ReaderBacklog::new(
+        "mqtt-session",
+        view.client,
+        Some(topic),
+        RequiredPermission::Cluster,
+    );
     reader.backlog.consumers = Some(view.is_connected().into());
     reader.backlog.in_flight = Some(0);
     let (principal, ..) = view.owner();
@@ -365,14 +412,23 @@ fn session_reader(view: SessionView<'_>, topic: &str) -> ReaderBacklog {
 /// The backlog of a session in each partition in which it has unsent or unacknowledged messages.
 fn backlogs(image: &Image, view: SessionView<'_>) -> impl Iterator<Item = ReaderBacklog> + use<> {
     let mut readers = BTreeMap::<PartitionId, ReaderBacklog>::new();
-    let unsent =
-        view.pending_messages().map(|waiting| (waiting.partition, waiting.first, Some(waiting)));
-    for (partition, first_offset, waiting) in
-        unsent.chain(view.sent().map(|(partition, offset)| (partition, offset, None)))
-    {
-        let Some(topic) = image.topic_by_id(partition.topic_id()) else { continue };
-        let ReaderBacklog { backlog, first_unsettled_offsets: first_offsets, .. } =
-            readers.entry(partition).or_insert_with(|| session_reader(view, &topic.name));
+    let unsent = view
+        .pending_messages()
+        .map(|waiting| (waiting.partition, waiting.first, Some(waiting)));
+    for (partition, first_offset, waiting) in unsent.chain(
+        view.sent()
+            .map(|(partition, offset)| (partition, offset, None)),
+    ) {
+        let Some(topic) = image.topic_by_id(partition.topic_id()) else {
+            continue;
+        };
+        let ReaderBacklog {
+            backlog,
+            first_unsettled_offsets: first_offsets,
+            ..
+        } = readers
+            .entry(partition)
+            .or_insert_with(|| session_reader(view, &topic.name));
         // A second subscription in the partition may match the same messages, so the sum is only an estimate.
         backlog.estimated |=
             waiting.is_some_and(|waiting| waiting.is_estimate || backlog.waiting > Some(0));
@@ -386,7 +442,9 @@ fn backlogs(image: &Image, view: SessionView<'_>) -> impl Iterator<Item = Reader
         }
         *first_offsets = vec![(
             partition,
-            first_offsets.first().map_or(first_offset, |&(_, head)| head.min(first_offset)),
+            first_offsets
+                .first()
+                .map_or(first_offset, |&(_, head)| head.min(first_offset)),
         )];
     }
     readers.into_values()
@@ -398,31 +456,39 @@ fn delivery_status(
     name: &str,
     location: &MessageLocation,
 ) -> Option<DeliveryStatus> {
-    let (subscription, delivery) =
-        view.delivery_state(name, location.partition, location.offset.unwrap_or(i64::MAX))?;
+    let (subscription, delivery) = view.delivery_state(
+        name,
+        location.partition,
+        location.offset.unwrap_or(i64::MAX),
+    )?;
     let filter = &subscription.filter;
     let is_connected = view.is_connected();
     let (state, detail) = match delivery {
         RecordDelivery::TooOld => (DeliveryState::Skipped, ", but began after this message"),
-        RecordDelivery::Untracked if !is_connected && location.offset.is_none() => {
-            (DeliveryState::Skipped, " with QoS 0, but the client is away")
-        }
+        RecordDelivery::Untracked if !is_connected && location.offset.is_none() => (
+            DeliveryState::Skipped,
+            " with QoS 0, but the client is away",
+        ),
         RecordDelivery::Untracked if location.offset.is_none() => (DeliveryState::Waiting, ""),
-        RecordDelivery::Untracked => {
-            (DeliveryState::Unknown, "; QoS 0 and clean sessions keep no progress")
-        }
-        RecordDelivery::Unsent if location.has_qos_0 && !is_connected => {
-            (DeliveryState::Skipped, ", but a message with QoS 0 waits for nobody")
-        }
-        RecordDelivery::Passed if location.has_qos_0 => {
-            (DeliveryState::Unknown, "; with QoS 0, it got the message only if it was connected")
-        }
+        RecordDelivery::Untracked => (
+            DeliveryState::Unknown,
+            "; QoS 0 and clean sessions keep no progress",
+        ),
+        RecordDelivery::Unsent if location.has_qos_0 && !is_connected => (
+            DeliveryState::Skipped,
+            ", but a message with QoS 0 waits for nobody",
+        ),
+        RecordDelivery::Passed if location.has_qos_0 => (
+            DeliveryState::Unknown,
+            "; with QoS 0, it got the message only if it was connected",
+        ),
         RecordDelivery::Unsent => (DeliveryState::Waiting, ""),
         RecordDelivery::Sent if is_connected => (DeliveryState::InFlight, ""),
         RecordDelivery::Sent => (DeliveryState::Waiting, "; it was sent and not acknowledged"),
-        RecordDelivery::Passed => {
-            (DeliveryState::Done, "; it got the message, or subscribed after it")
-        }
+        RecordDelivery::Passed => (
+            DeliveryState::Done,
+            "; it got the message, or subscribed after it",
+        ),
     };
 
     let status = DeliveryStatus::new(
@@ -442,10 +508,17 @@ fn near_miss(
     name: &str,
     location: &MessageLocation,
 ) -> Option<DeliveryStatus> {
-    let filter =
-        view.all_filters().find(|filter| insight::route::is_near_miss(filter, name, '/'))?;
-    view.all_filters().all(|filter| !names::matches(filter, name)).then(|| {
-        let reason = format!("its filter '{filter}' does not match the name '{name}'");
-        DeliveryStatus::new(session_reader(view, &location.topic), DeliveryState::Skipped, &reason)
-    })
+    let filter = view
+        .all_filters()
+        .find(|filter| insight::route::is_near_miss(filter, name, '/'))?;
+    view.all_filters()
+        .all(|filter| !names::matches(filter, name))
+        .then(|| {
+            let reason = format!("its filter '{filter}' does not match the name '{name}'");
+            DeliveryStatus::new(
+                session_reader(view, &location.topic),
+                DeliveryState::Skipped,
+                &reason,
+            )
+        })
 }

@@ -64,7 +64,13 @@ impl Credit {
         has_returning_member: Arc<AtomicBool>,
     ) -> Credit {
         let idle_deadline = Deadline::after(SHARED_LEASE).into();
-        Credit { window, leased_count: 0.into(), freed, has_returning_member, idle_deadline }
+        Credit {
+            window,
+            leased_count: 0.into(),
+            freed,
+            has_returning_member,
+            idle_deadline,
+        }
     }
 
     /// Whether the member has got or settled a message lately.
@@ -74,11 +80,15 @@ impl Credit {
 
     /// Records that the member has received or settled a message, which postpones `idle_deadline`. Returns the previous deadline.
     fn record_activity(&self) -> Deadline {
-        std::mem::replace(&mut self.idle_deadline.lock(), Deadline::after(SHARED_LEASE))
+        std::mem::replace(
+            &mut self.idle_deadline.lock(),
+            Deadline::after(SHARED_LEASE),
+        )
     }
 
     pub(crate) fn remaining(&self) -> usize {
-        self.window.saturating_sub(self.leased_count.load(Ordering::Acquire))
+        self.window
+            .saturating_sub(self.leased_count.load(Ordering::Acquire))
     }
 }
 
@@ -87,13 +97,20 @@ impl OpenLeases {
         self.state.lock().open.insert(key);
         credit.leased_count.fetch_add(1, Ordering::AcqRel);
         credit.record_activity();
-        Lease { leases: self.clone(), credit: credit.clone(), key, disposition: REQUEUE }
+        Lease {
+            leases: self.clone(),
+            credit: credit.clone(),
+            key,
+            disposition: REQUEUE,
+        }
     }
 
     pub(crate) fn close(&self, key: LeaseKey, disposition: Disposition) {
         let mut state = self.state.lock();
         state.open.remove(&key);
-        state.dispositions.push((key.offset, key.token, disposition));
+        state
+            .dispositions
+            .push((key.offset, key.token, disposition));
         self.changed.notify_one();
     }
 
@@ -131,7 +148,9 @@ impl Drop for Lease {
         let was_idle = self.credit.record_activity().has_passed();
         if was_idle {
             // The flag makes all nodes offer the messages again that they have suspended while this member was idle.
-            self.credit.has_returning_member.store(true, Ordering::Release);
+            self.credit
+                .has_returning_member
+                .store(true, Ordering::Release);
         }
         let previous_count = self.credit.leased_count.fetch_sub(1, Ordering::AcqRel);
         // The member had no credit left, so wake the tasks that wait for some.

@@ -13,5 +13,9 @@ pub(crate) async fn disconnect_all_gracefully(gateway: &Gateway) {
 
 /// Ends the connections of a node that has lost its cluster.
 pub(crate) async fn disconnect_all(gateway: &Gateway) {
-    gateway.extension::<Fanout>().shard_client.evict_all(Eviction::Lost).await;
+    gateway
+        .extension::<Fanout>()
+        .shard_client
+        .evict_all(Eviction::Lost)
+        .await;
 }

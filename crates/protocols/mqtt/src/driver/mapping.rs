@@ -24,10 +24,19 @@ pub(crate) fn mapped_partitions(
     let config = node.config();
     let image = node.image();
     let mut partitions = Vec::new();
-    for mapping in config.mqtt.mapping_rules().filter(|mapping| accepts_prefix(&mapping.prefix)) {
+    for mapping in config
+        .mqtt
+        .mapping_rules()
+        .filter(|mapping| accepts_prefix(&mapping.prefix))
+    {
         if let Some(topic) = image.topic(&mapping.topic) {
-            let ids = (0..).take(topic.partitions.len()).map(|index| PartitionId::of(topic, index));
-            partitions.extend(ids.map(|id| MappedPartition { id, mapping: mapping.clone() }));
+            let ids = (0..)
+                .take(topic.partitions.len())
+                .map(|index| PartitionId::of(topic, index));
+            partitions.extend(ids.map(|id| MappedPartition {
+                id,
+                mapping: mapping.clone(),
+            }));
         }
     }
 
@@ -37,7 +46,12 @@ pub(crate) fn mapped_partitions(
 
 /// The epoch for offsets that an earlier release has stored without one, if the log may have lost its end since.
 pub(crate) fn legacy_offset_epoch(node: &Node, id: PartitionId) -> Option<i32> {
-    Some(id.in_image(&node.image())?.election_state.assumed_offset_epoch()?.0)
+    Some(
+        id.in_image(&node.image())?
+            .election_state
+            .assumed_offset_epoch()?
+            .0,
+    )
 }
 
 /// Counts and logs the waiting messages that are dropped because a partition was deleted, unmapped or given another prefix.
@@ -46,7 +60,13 @@ pub(crate) fn report_dropped(node: &Node, id: PartitionId, messages: u64) {
         let reason = drop_reason(node, id);
         let image = node.image();
         let topic = image.topic_by_id(id.topic_id()).map(|topic| &*topic.name);
-        reason.add_with_details(messages, DropDetails { topic, ..DropDetails::default() });
+        reason.add_with_details(
+            messages,
+            DropDetails {
+                topic,
+                ..DropDetails::default()
+            },
+        );
         tracing::warn!(
             topic,
             partition = id.number,
@@ -59,7 +79,8 @@ pub(crate) fn report_dropped(node: &Node, id: PartitionId, messages: u64) {
 
 /// The reason to report for dropped messages of a partition: its topic is deleted, or else its mapping has changed.
 pub(crate) fn drop_reason(node: &Node, id: PartitionId) -> Dropped {
-    id.in_image(&node.image()).map_or(Dropped::TopicDeleted, |_| Dropped::Unmapped)
+    id.in_image(&node.image())
+        .map_or(Dropped::TopicDeleted, |_| Dropped::Unmapped)
 }
 
 /// Looks up the mapping of a partition. `None` if its topic is deleted or not mapped.
@@ -67,6 +88,11 @@ pub(crate) fn find(node: &Node, id: PartitionId) -> Option<MappedPartition> {
     let topic: Arc<str> = node.image().topic_by_id(id.topic_id())?.name.clone();
     Some(MappedPartition {
         id,
-        mapping: node.config().mqtt.mapping_rules().find(|mapping| mapping.topic == topic)?.clone(),
+        mapping: node
+            .config()
+            .mqtt
+            .mapping_rules()
+            .find(|mapping| mapping.topic == topic)?
+            .clone(),
     })
 }

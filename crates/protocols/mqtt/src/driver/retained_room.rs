@@ -13,7 +13,9 @@ use crate::machine::{ALLOWANCE_MS, Reply, Request};
 impl ShardClient {
     /// Deducts `bytes` for a retained message from the allowance that its shard has granted this node. Returns false if that does not cover it.
     pub(crate) fn use_retained_allowance(&self, mqtt_topic: &str, bytes: usize) -> bool {
-        let Ok(shard) = self.shard_of(mqtt_topic) else { return false };
+        let Ok(shard) = self.shard_of(mqtt_topic) else {
+            return false;
+        };
         let mut allowances = self.allowances.lock();
         match allowances.get_mut(&shard) {
             Some((free_bytes, expiry)) if *free_bytes >= bytes && !expiry.has_passed() => {
@@ -33,8 +35,9 @@ impl ShardClient {
         bytes: usize,
     ) -> Result<bool> {
         self.ensure_shards().await?;
-        let topic =
-            self.ensure_mapped_topic(self.node().config().mqtt.rule_for(mqtt_topic)).await?;
+        let topic = self
+            .ensure_mapped_topic(self.node().config().mqtt.rule_for(mqtt_topic))
+            .await?;
         let request = Request::ReserveRetained {
             name: mqtt_topic.into(),
             partition: PartitionId::of(&topic, 0),

@@ -72,7 +72,9 @@ fn next_action(
         {
             shard.set_epoch(*id, epoch);
         }
-        let last_seen_epoch = shard.epoch(*id).unwrap_or_else(|| shard_client.leader_epoch(*id));
+        let last_seen_epoch = shard
+            .epoch(*id)
+            .unwrap_or_else(|| shard_client.leader_epoch(*id));
         need = need.min(
             match (
                 shard.next_scan_offset(*id),
@@ -100,8 +102,12 @@ async fn scan_once(
     let epoch = shard_client.leader_epoch(id);
     let from = match next_action(shard_client, mapped) {
         ScanAction::CheckTruncation(last_seen_epoch) => {
-            let EpochBoundary { end_offset: end, epoch } =
-                shard_client.end_offset_for_epoch(mapped.id, last_seen_epoch).await?;
+            let EpochBoundary {
+                end_offset: end,
+                epoch,
+            } = shard_client
+                .end_offset_for_epoch(mapped.id, last_seen_epoch)
+                .await?;
             shard_client.local_shards.update_all(|shard, _, changes| {
                 if shard.epoch(id) == Some(last_seen_epoch) {
                     shard.rewind(id, end, epoch, changes);
@@ -146,15 +152,25 @@ async fn scan_once(
             response = shard_client.read_at_position(mapped.id, (from, epoch), FETCH_WAIT) => response?,
     () = new_shard => return Ok(Duration::ZERO),
     };
-    let ReadOutcome::Records(response, _) = response else { return Ok(Duration::ZERO) };
+    let ReadOutcome::Records(response, _) = response else {
+        return Ok(Duration::ZERO);
+    };
 
     // The topic mapping may have changed during the wait.
     if let Some(mapped) = mapping::find(shard_client.node(), id) {
         apply_to_shards(shard_client, &mapped, from, &response);
     }
     shard_client.scan_advanced.send_replace(());
-    let bytes: usize = response.messages.iter().map(|stored| stored.record.len()).sum();
-    Ok(if bytes < FULL_READ_BYTES { LINGER } else { Duration::ZERO })
+    let bytes: usize = response
+        .messages
+        .iter()
+        .map(|stored| stored.record.len())
+        .sum();
+    Ok(if bytes < FULL_READ_BYTES {
+        LINGER
+    } else {
+        Duration::ZERO
+    })
 }
 
 /// Passes the records that were read from offset `from` to all shards of this node, and reports what is dropped or not retained.
@@ -183,30 +199,34 @@ fn apply_to_shards(
         .iter()
         .map(|stored| scanned_record(shard_client, mapped, stored))
         .collect();
-    shard_client.local_shards.update_all(|shard, context, changes| {
-        // This shard was loaded during the read, and has to be rewound first.
-        if shard.epoch(id).is_some_and(|epoch| shard_client.latest_valid_epoch(id, epoch).is_none())
-        {
-            return;
-        }
-        // The log now ends before `from`, so move the shard's scan back.
-        if response.offset < from && shard.next_scan_offset(id).is_some() {
-            shard.start_scan(id, response.offset, changes);
-        }
-        mapping::report_dropped(
-            shard_client.node(),
-            id,
-            shard.set_prefix(id, &mapped.mapping.prefix, changes),
-        );
-        not_retained_count += shard.apply_records(
-            id,
-            &(from..response.offset),
-            &records,
-            context.shard_index,
-            context.limits,
-            changes,
-        );
-    });
+    shard_client
+        .local_shards
+        .update_all(|shard, context, changes| {
+            // This shard was loaded during the read, and has to be rewound first.
+            if shard
+                .epoch(id)
+                .is_some_and(|epoch| shard_client.latest_valid_epoch(id, epoch).is_none())
+            {
+                return;
+            }
+            // The log now ends before `from`, so move the shard's scan back.
+            if response.offset < from && shard.next_scan_offset(id).is_some() {
+                shard.start_scan(id, response.offset, changes);
+            }
+            mapping::report_dropped(
+                shard_client.node(),
+                id,
+                shard.set_prefix(id, &mapped.mapping.prefix, changes),
+            );
+            not_retained_count += shard.apply_records(
+                id,
+                &(from..response.offset),
+                &records,
+                context.shard_index,
+                context.limits,
+                changes,
+            );
+        });
 
     for _ in 0..not_retained_count {
         Dropped::NotRetained.count();
@@ -224,9 +244,13 @@ fn scanned_record<'a>(
     stored: &'a StoredRecord,
 ) -> ScannedRecord<'a> {
     let record = gateway::stored::parse_record(&stored.record);
-    let &StoredRecord { offset, timestamp, .. } = stored;
+    let &StoredRecord {
+        offset, timestamp, ..
+    } = stored;
     let name = record::mqtt_topic_of(mapping, &record);
-    let shard = record::is_retained(&record).then(|| shard_client.shard_of(&name).ok()).flatten();
+    let shard = record::is_retained(&record)
+        .then(|| shard_client.shard_of(&name).ok())
+        .flatten();
     let retained = shard.map(|shard| {
         let message = record::message_of(&name, &record, &stored.record);
         // The MQTT topic may be mapped to another Kafka topic by now. Timestamp 0 keeps this old record from replacing a retained message from there.
@@ -240,7 +264,15 @@ fn scanned_record<'a>(
             message,
             topic: Some(mapping.topic.clone()),
         };
-        Box::new(Retainable { shard, retained, now_ms: shard_client.message_timestamp_ms() })
+        Box::new(Retainable {
+            shard,
+            retained,
+            now_ms: shard_client.message_timestamp_ms(),
+        })
     });
-    ScannedRecord { offset, name, retainable: retained }
+    ScannedRecord {
+        offset,
+        name,
+        retainable: retained,
+    }
 }

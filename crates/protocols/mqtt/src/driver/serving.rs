@@ -60,9 +60,15 @@ pub(crate) fn serve(client: &Arc<ShardClient>, shares: &Arc<SharedSubscriptions>
         client.inboxes.evict(&tokens, reason).await;
         Ok(Response::default())
     });
-    router.serve(shares, |shares, ReadinessRequest { generation, topic, names }| async move {
-        Ok(shares.member_readiness(generation, &topic, &names))
-    });
+    router.serve(
+        shares,
+        |shares,
+         ReadinessRequest {
+             generation,
+             topic,
+             names,
+         }| async move { Ok(shares.member_readiness(generation, &topic, &names)) },
+    );
     router.serve(shares, |shares, MemberReturned(generation)| async move {
         shares.record_member_return(generation);
         Ok(Response::default())
@@ -141,25 +147,43 @@ impl ShardClient {
     /// Leases up to `count` matching records from the queue of a shared subscription. It waits up to `SHARED_WAIT` for the first.
     async fn lease_shared(self: Arc<Self>, request: LeaseShared) -> Result<Response> {
         let LeaseShared {
-            queue: SharedQueue { name: queue, partition: id },
+            queue:
+                SharedQueue {
+                    name: queue,
+                    partition: id,
+                },
             token,
             count,
             prefix,
             filter,
         } = request;
-        let partition =
-            self.replicas.topic(TopicRef::Id(id.topic_id()))?.leader_partition(id.number)?;
-        let mapping = MqttMappingRule { prefix, topic: partition.id().topic.clone() };
+        let partition = self
+            .replicas
+            .topic(TopicRef::Id(id.topic_id()))?
+            .leader_partition(id.number)?;
+        let mapping = MqttMappingRule {
+            prefix,
+            topic: partition.id().topic.clone(),
+        };
         let selection = FilterSelector { mapping, filter };
         let partitions = [id.number];
         let deadline = self.router.now() + SHARED_WAIT;
-        let subscription = self.drivers.leases.subscribe(&queue, id.topic_id(), &partitions);
+        let subscription = self
+            .drivers
+            .leases
+            .subscribe(&queue, id.topic_id(), &partitions);
         let subscription = subscription.map_err(|error| Kind::Busy.error(error))?;
 
         loop {
             let lease = Lease::new(token, self.router.now() + SHARED_LEASE);
             let leased = subscription
-                .lease(&partitions, PartitionOrder::Strict, &lease, count, &selection)
+                .lease(
+                    &partitions,
+                    PartitionOrder::Strict,
+                    &lease,
+                    count,
+                    &selection,
+                )
                 .await?;
             let time_left = deadline.saturating_sub(self.router.now());
             match leased {
@@ -175,14 +199,32 @@ impl ShardClient {
 
     /// Applies the dispositions of leases to the queue of a shared subscription, and returns the first error.
     async fn settle_all(self: Arc<Self>, request: Settle) -> Result<Response> {
-        let Settle { queue: SharedQueue { name: queue, partition: id }, dispositions } = request;
-        let id = records::delivery::QueueId { topic: id.topic, partition: id.number };
+        let Settle {
+            queue:
+                SharedQueue {
+                    name: queue,
+                    partition: id,
+                },
+            dispositions,
+        } = request;
+        let id = records::delivery::QueueId {
+            topic: id.topic,
+            partition: id.number,
+        };
         let settle = |(offset, token, disposition): (i64, i64, Disposition)| {
-            self.drivers.leases.update_lease(&queue, id, Offset(offset), token, disposition.into())
+            self.drivers
+                .leases
+                .update_lease(&queue, id, Offset(offset), token, disposition.into())
         };
         // A lease that has ended is no failure: its message is with another member.
-        let outcomes = join_all(dispositions.into_iter().map(settle)).await.into_iter();
-        let mut errors = outcomes.filter_map(|result| result.err()).map(gateway::Error::from);
-        errors.find(|error| !error.is(Kind::NotHeld)).map_or_else(|| Ok(Response::default()), Err)
+        let outcomes = join_all(dispositions.into_iter().map(settle))
+            .await
+            .into_iter();
+        let mut errors = outcomes
+            .filter_map(|result| result.err())
+            .map(gateway::Error::from);
+        errors
+            .find(|error| !error.is(Kind::NotHeld))
+            .map_or_else(|| Ok(Response::default()), Err)
     }
 }

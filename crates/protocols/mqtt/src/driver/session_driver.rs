@@ -82,24 +82,32 @@ async fn maintain_shards(shard_client: &Arc<ShardClient>) {
                 broker.epoch > epoch || (broker.epoch == epoch && broker.fenced)
             })
         };
-        shard_client.local_shards.update_all(|shard, context, changes| {
-            for (partition, waiting) in
-                shard.update_mappings(&mapped, &prefixes, context.now_ms, changes)
-            {
-                mapping::report_dropped(shard_client.node(), partition, waiting);
-            }
-            let retained = shard.stats().retained;
-            for holder in shard.tick(context.now_ms, is_lost, changes) {
-                lost_connections.entry(holder.node).or_default().push(holder.token);
-            }
-            Dropped::Expired.add((retained - shard.stats().retained) as u64);
-        });
+        shard_client
+            .local_shards
+            .update_all(|shard, context, changes| {
+                for (partition, waiting) in
+                    shard.update_mappings(&mapped, &prefixes, context.now_ms, changes)
+                {
+                    mapping::report_dropped(shard_client.node(), partition, waiting);
+                }
+                let retained = shard.stats().retained;
+                for holder in shard.tick(context.now_ms, is_lost, changes) {
+                    lost_connections
+                        .entry(holder.node)
+                        .or_default()
+                        .push(holder.token);
+                }
+                Dropped::Expired.add((retained - shard.stats().retained) as u64);
+            });
         lost_connections.into_iter().for_each(|(node, tokens)| {
             shard_client.evict_later(NodeId(node), tokens, Eviction::Lost);
         });
 
         // A subscription may wait for the scan of a new partition.
-        if timeout(MAINTENANCE_PERIOD, scan_requests.changed()).await.is_some() {
+        if timeout(MAINTENANCE_PERIOD, scan_requests.changed())
+            .await
+            .is_some()
+        {
             sleep(MAINTENANCE_PERIOD / 25).await;
         }
     }
@@ -134,7 +142,12 @@ async fn run_job(shard_client: Arc<ShardClient>, job: Job) {
                     error = error.message,
                     "the will or the last message of an MQTT client was not stored"
                 );
-                if error.is(Kind::Denied) { Dropped::Denied } else { Dropped::Refused }.count();
+                if error.is(Kind::Denied) {
+                    Dropped::Denied
+                } else {
+                    Dropped::Refused
+                }
+                .count();
                 break true;
             }
         }
@@ -159,7 +172,12 @@ async fn try_job(shard_client: &ShardClient, job: &Job) -> Result<()> {
             shard_client
                 .publish_will(
                     job,
-                    DueWill { client_id: client, will, peer, orphaned_connection_start_ms: None },
+                    DueWill {
+                        client_id: client,
+                        will,
+                        peer,
+                        orphaned_connection_start_ms: None,
+                    },
                 )
                 .await
         }
@@ -176,9 +194,10 @@ async fn try_job(shard_client: &ShardClient, job: &Job) -> Result<()> {
                 )
                 .await
         }
-        Work::SessionTask(_, SessionTask::Leave(membership)) => {
-            shard_client.call(&membership.share, Request::Leave(membership.clone())).await.map(drop)
-        }
+        Work::SessionTask(_, SessionTask::Leave(membership)) => shard_client
+            .call(&membership.share, Request::Leave(membership.clone()))
+            .await
+            .map(drop),
         // The queues count for a deleted topic themselves.
         Work::CountUnmapped(_, id, _) if id.in_image(&shard_client.node().image()).is_none() => {
             Ok(())
@@ -186,7 +205,10 @@ async fn try_job(shard_client: &ShardClient, job: &Job) -> Result<()> {
         Work::CountUnmapped(generation, id, offsets) => {
             let name = anchored::queue_name(*generation, offsets.start);
             let queues = &shard_client.drivers.queues;
-            let queue = QueueId { topic: id.topic, partition: id.number };
+            let queue = QueueId {
+                topic: id.topic,
+                partition: id.number,
+            };
             let unfinished_count = queues.count_unfinished(&name, queue, offsets.clone()).await;
             mapping::report_dropped(
                 shard_client.node(),
@@ -197,7 +219,10 @@ async fn try_job(shard_client: &ShardClient, job: &Job) -> Result<()> {
         }
         Work::DeleteShareQueues(generation, starts) => {
             for (id, start) in starts {
-                let queue = QueueId { topic: id.topic, partition: id.number };
+                let queue = QueueId {
+                    topic: id.topic,
+                    partition: id.number,
+                };
                 shard_client
                     .drivers
                     .queues

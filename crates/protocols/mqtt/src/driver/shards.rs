@@ -64,7 +64,11 @@ impl LocalShards {
             node.quorum.clone(),
             tasks,
         );
-        LocalShards { node, coordinator: Arc::new(coordinator), jobs: Mutex::new(jobs) }
+        LocalShards {
+            node,
+            coordinator: Arc::new(coordinator),
+            jobs: Mutex::new(jobs),
+        }
     }
 
     /// Whether this node leads any shard.
@@ -76,7 +80,11 @@ impl LocalShards {
     /// Passes a request to a shard, and waits for stable storage.
     pub async fn call(&self, shard_index: i32, request: Request) -> Reply {
         match self.coordinator.shard(shard_index) {
-            Some(shard) => self.coordinator.submit(&shard, (request, self.limits()), None).await,
+            Some(shard) => {
+                self.coordinator
+                    .submit(&shard, (request, self.limits()), None)
+                    .await
+            }
             None => Reply::Later,
         }
     }
@@ -113,9 +121,13 @@ impl LocalShards {
 
     /// Waits until the shard's record that caused `job` (work such as publishing a will) is committed. Returns false if this node has lost the shard's leadership meanwhile.
     pub async fn wait_until_committed(&self, job: &Job) -> bool {
-        let Some(shard) = self.shard_of(job) else { return false };
+        let Some(shard) = self.shard_of(job) else {
+            return false;
+        };
         // Keep waiting after a failure. The record stays in the log while too few replicas have it, and may still be committed.
-        while wait_for_acks(shard.partition(), job.due.after_offset, job.due.epoch).await.is_err()
+        while wait_for_acks(shard.partition(), job.due.after_offset, job.due.epoch)
+            .await
+            .is_err()
             || self.node.is_cut_off_from_quorum()
         {
             env::clock::sleep(COMMIT_TIMEOUT / 10).await;
@@ -134,20 +146,26 @@ impl LocalShards {
 
     /// Like [`LocalShards::leads_shard_of`], and waits for any metadata that a new coordinator has announced.
     pub async fn confirm_leadership(&self, job: &Job) -> bool {
-        let Some(shard) = self.shard_of(job) else { return false };
+        let Some(shard) = self.shard_of(job) else {
+            return false;
+        };
         self.coordinator.confirm_leadership(&shard).await && !self.node.is_cut_off_from_quorum()
     }
 
     /// Reports the end of a job. Returns false if that has to be repeated.
     pub fn finish(&self, job: &Job, is_refused: bool) -> bool {
-        let Some(shard) = self.shard_of(job) else { return true };
+        let Some(shard) = self.shard_of(job) else {
+            return true;
+        };
         self.update_shard(&shard, Limits::default(), |machine, _, changes| {
             machine.finish(job.work(), is_refused, changes);
         })
     }
 
     fn shard_of(&self, job: &Job) -> Option<Arc<Shard<SessionShard>>> {
-        self.coordinator.shard(job.due.shard).filter(|shard| shard.epoch() == job.due.epoch)
+        self.coordinator
+            .shard(job.due.shard)
+            .filter(|shard| shard.epoch() == job.due.epoch)
     }
 
     /// Calls `change` with a shard, and appends the resulting records. Returns false if the shard could not be changed now.
@@ -163,7 +181,15 @@ impl LocalShards {
             self.coordinator.update_machine(shard, |machine, _, now| {
                 let shard_index = shard.partition().id().index;
                 let mut changes = Changes::default();
-                change(machine, ShardContext { shard_index, now_ms: now.0, limits }, &mut changes);
+                change(
+                    machine,
+                    ShardContext {
+                        shard_index,
+                        now_ms: now.0,
+                        limits,
+                    },
+                    &mut changes,
+                );
                 has_changed = true;
                 to_step(changes, Vec::new())
             });
@@ -175,8 +201,9 @@ impl LocalShards {
     fn limits(&self) -> Limits {
         let config = self.node.config();
         let image = self.node.image();
-        let shard_count =
-            image.topic(SESSIONS_TOPIC).map_or(1, |topic| topic.partitions.len().max(1));
+        let shard_count = image
+            .topic(SESSIONS_TOPIC)
+            .map_or(1, |topic| topic.partitions.len().max(1));
         Limits {
             sessions: config.mqtt.sessions_max.div_ceil(shard_count),
             retained_bytes: config.mqtt.retained_bytes_max / shard_count,
@@ -189,7 +216,13 @@ fn to_step(
     Changes { records, work }: Changes,
     replies: Vec<(RequestToken, Reply)>,
 ) -> Step<SessionShard> {
-    Step { records, transaction: None, replies, awaits_earlier_appends: true, tasks: work }
+    Step {
+        records,
+        transaction: None,
+        replies,
+        awaits_earlier_appends: true,
+        tasks: work,
+    }
 }
 
 /// The shard has no transactions and no parked requests, and [`LocalShards::update_all`] passes on the time.
@@ -254,7 +287,10 @@ impl Machine for SessionShard {
             !matches!(&request, Request::Retained { filter, .. } if !filter.is_empty());
         let mut changes = Changes::default();
         let reply = self.handle(request, now.0, limits, &mut changes);
-        Step { awaits_earlier_appends: must_await_commit, ..to_step(changes, vec![(token, reply)]) }
+        Step {
+            awaits_earlier_appends: must_await_commit,
+            ..to_step(changes, vec![(token, reply)])
+        }
     }
 
     fn deadline(&self) -> Option<Duration> {
@@ -309,7 +345,11 @@ mod tests {
         assert!(waits_for_commit(Request::wait_for_scan(Vec::new())));
 
         let filter = "plant/#".into();
-        let page = Request::Retained { filter, after: String::new(), barrier: Vec::new() };
+        let page = Request::Retained {
+            filter,
+            after: String::new(),
+            barrier: Vec::new(),
+        };
         assert!(!waits_for_commit(page));
     }
 }

@@ -93,7 +93,10 @@ struct LeaseTask {
 
 impl SharedSubscriptions {
     pub(crate) fn new(shard_client: Arc<ShardClient>) -> SharedSubscriptions {
-        SharedSubscriptions { shard_client, by_generation: Mutex::default() }
+        SharedSubscriptions {
+            shard_client,
+            by_generation: Mutex::default(),
+        }
     }
 
     /// Adds a member to the shared subscription `name`. The first member on this node starts the task that leases messages from the subscription's queues.
@@ -137,7 +140,8 @@ impl SharedSubscriptions {
         share.has_returning_member.store(true, Ordering::Release);
         share.freed.notify_waiters();
         if is_new {
-            self.shard_client.spawn(share.clone().run(self.shard_client.clone(), generation));
+            self.shard_client
+                .spawn(share.clone().run(self.shard_client.clone(), generation));
         }
     }
 
@@ -186,9 +190,15 @@ impl SharedSubscriptions {
                     && member.may_read(&self.shard_client, name, topic)
             };
             let mut readers = members.iter().filter(|member| may_read(member)).peekable();
-            readers.peek().is_some().then(|| readers.any(|member| share.is_active(member)))
+            readers
+                .peek()
+                .is_some()
+                .then(|| readers.any(|member| share.is_active(member)))
         };
-        let member_ids = members.iter().map(|member| member.subscriber.member).collect();
+        let member_ids = members
+            .iter()
+            .map(|member| member.subscriber.member)
+            .collect();
         Reply::MemberReadiness(
             member_ids,
             mqtt_topics.iter().map(|name| readiness_for(name)).collect(),
@@ -213,7 +223,9 @@ impl Member {
         if is_authorized {
             graces.remove(topic);
         } else {
-            graces.entry(topic.into()).or_insert_with(|| Deadline::after(ACL_GRACE));
+            graces
+                .entry(topic.into())
+                .or_insert_with(|| Deadline::after(ACL_GRACE));
         }
         is_authorized
     }
@@ -249,8 +261,9 @@ impl SharedSubscription {
                 names::overlaps_prefix(&self.filter, prefix)
             });
             for (id, lease_task) in &mut lease_tasks {
-                lease_task.epoch =
-                    lease_task.epoch.and_then(|epoch| shard_client.latest_valid_epoch(*id, epoch));
+                lease_task.epoch = lease_task
+                    .epoch
+                    .and_then(|epoch| shard_client.latest_valid_epoch(*id, epoch));
             }
 
             // Find the partitions whose start may be truncated. The shard answers only after it has rewound them, so its reply confirms their
@@ -258,7 +271,9 @@ impl SharedSubscription {
             let image = shard_client.node().image();
             let leader_epochs = partitions.iter().filter_map(|mapped| {
                 let partition = mapped.id.in_image(&image)?;
-                partition.leader.map(|_| (mapped.id, partition.leader_epoch.0))
+                partition
+                    .leader
+                    .map(|_| (mapped.id, partition.leader_epoch.0))
             });
             let unconfirmed =
                 Vec::from_iter(leader_epochs.filter(|(id, _)| {
@@ -270,11 +285,14 @@ impl SharedSubscription {
                 .iter()
                 .any(|mapped| partition_value(&generation.starts, mapped.id).is_none());
             if (lacks_start || !unconfirmed.is_empty())
-                && let Ok(reply) =
-                    shard_client.call(&self.name, Request::Starts(self.name.clone())).await
+                && let Ok(reply) = shard_client
+                    .call(&self.name, Request::Starts(self.name.clone()))
+                    .await
             {
                 for (id, epoch) in unconfirmed {
-                    lease_tasks.entry(id).and_modify(|task| task.epoch = Some(epoch));
+                    lease_tasks
+                        .entry(id)
+                        .and_modify(|task| task.epoch = Some(epoch));
                 }
                 if let Reply::Joined(newer) = reply
                     && newer.id == generation.id
@@ -297,8 +315,15 @@ impl SharedSubscription {
                         queue,
                         confirmed_epoch.clone(),
                     ));
-                    let replaced = lease_tasks
-                        .insert(id, LeaseTask { start, epoch: None, confirmed_epoch, task });
+                    let replaced = lease_tasks.insert(
+                        id,
+                        LeaseTask {
+                            start,
+                            epoch: None,
+                            confirmed_epoch,
+                            task,
+                        },
+                    );
                     if let Some(task) = replaced.and_then(|lease_task| lease_task.task) {
                         task.abort();
                     }
@@ -322,7 +347,8 @@ impl SharedSubscription {
         let has_returning_member = self.has_returning_member.swap(false, Ordering::AcqRel)
             && !shard_client.guard.is_auth_disabled();
         let has_changed = has_returning_member || has_new_acls;
-        self.change_count.fetch_add(u64::from(has_changed), Ordering::AcqRel);
+        self.change_count
+            .fetch_add(u64::from(has_changed), Ordering::AcqRel);
         if has_returning_member {
             let task_client = shard_client.clone();
             let request = MemberReturned(self.generation);
@@ -386,7 +412,10 @@ impl SharedSubscription {
                     let _ = shard_client
                         .call_leader(
                             mapped.id,
-                            &Settle { queue: queue.clone(), dispositions },
+                            &Settle {
+                                queue: queue.clone(),
+                                dispositions,
+                            },
                             SHARED_LEASE,
                         )
                         .await;
@@ -465,7 +494,13 @@ impl SharedSubscription {
             let token = (shard_client.node().env.random.next_u64() >> 1).cast_signed();
             let prefix = mapped.mapping.prefix.clone();
             let filter = self.filter.clone();
-            let request = LeaseShared { queue: queue.clone(), token, count, prefix, filter };
+            let request = LeaseShared {
+                queue: queue.clone(),
+                token,
+                count,
+                prefix,
+                filter,
+            };
             let mut messages = shard_client
                 .call_leader(mapped.id, &request, SHARED_WAIT + NODE_TIMEOUT)
                 .await
@@ -475,12 +510,17 @@ impl SharedSubscription {
                 break (messages, token);
             }
 
-            let dispositions =
-                messages.into_iter().map(|stored| (stored.offset, token, REQUEUE)).collect();
+            let dispositions = messages
+                .into_iter()
+                .map(|stored| (stored.offset, token, REQUEUE))
+                .collect();
             shard_client
                 .call_leader(
                     mapped.id,
-                    &Settle { queue: queue.clone(), dispositions },
+                    &Settle {
+                        queue: queue.clone(),
+                        dispositions,
+                    },
                     SHARED_LEASE,
                 )
                 .await
@@ -522,12 +562,18 @@ impl SharedSubscription {
         stored: &StoredRecord,
         lease_token: i64,
     ) -> Option<String> {
-        let key = LeaseKey { offset: stored.offset, token: lease_token };
+        let key = LeaseKey {
+            offset: stored.offset,
+            token: lease_token,
+        };
         let record = gateway::stored::parse_record(&stored.record);
         let name = record::mqtt_topic_of(&mapped.mapping, &record);
         let may_read =
             |member: &Member| member.may_read(shard_client, &name, &mapped.mapping.topic);
-        let Members { list: members, next_index: next_member } = &mut *self.members.lock();
+        let Members {
+            list: members,
+            next_index: next_member,
+        } = &mut *self.members.lock();
         let round_robin = || (0..members.len()).map(|step| (*next_member + step) % members.len());
 
         // The lease tasks of several partitions count on the same credit, so a member may get more than its window.
@@ -536,7 +582,11 @@ impl SharedSubscription {
         }))
         .or_else(|| {
             round_robin().find(|candidate| {
-                members[*candidate].credit.leased_count.load(Ordering::Acquire) < LEASED_MAX
+                members[*candidate]
+                    .credit
+                    .leased_count
+                    .load(Ordering::Acquire)
+                    < LEASED_MAX
                     && !members[*candidate].subscriber.inbox.is_stalled()
                     && may_read(&members[*candidate])
             })
@@ -562,7 +612,9 @@ impl SharedSubscription {
         };
 
         *next_member = index + 1;
-        let Member { subscriber, credit, .. } = &members[index];
+        let Member {
+            subscriber, credit, ..
+        } = &members[index];
         let message = record::message_of(&name, &record, &stored.record);
         subscriber.inbox.push_leased((
             subscriber.subscription_key,

@@ -34,7 +34,12 @@ pub(super) struct DueWill<'a> {
 impl ShardClient {
     /// Publishes a will, if its user may still write the will's MQTT topic. `job` is the session shard's request for this, which identifies the shard's leader epoch.
     pub(super) async fn publish_will(&self, job: &Job, due_will: DueWill<'_>) -> Result<()> {
-        let DueWill { client_id, will, peer, .. } = due_will;
+        let DueWill {
+            client_id,
+            will,
+            peer,
+            ..
+        } = due_will;
         let config = self.node().config();
         let (_, mqtt_topic) = crate::special::split_delay(&will.message.name)?;
         let mapping = config.mqtt.rule_for(mqtt_topic);
@@ -48,9 +53,13 @@ impl ShardClient {
         let expires_ms = will
             .lifetime_seconds
             .map(|seconds| self.message_timestamp_ms() + 1_000 * i64::from(seconds));
-        let message = Message { expires_ms, ..will.message.clone() };
-        let record_batches =
-            self.build_batches(&message, client_id, (&peer.principal, peer.address)).await?;
+        let message = Message {
+            expires_ms,
+            ..will.message.clone()
+        };
+        let record_batches = self
+            .build_batches(&message, client_id, (&peer.principal, peer.address))
+            .await?;
 
         // The first batch is for MQTT's topic, and the others have copies for AMQP's queues. Copies and delayed wills are appended unconditionally.
         for (index, packed) in record_batches.iter().enumerate() {
@@ -78,15 +87,23 @@ impl ShardClient {
         packed: &PackedBatch,
         key: &[u8],
     ) -> Result<bool> {
-        let Message { name: mqtt_topic, is_retained, .. } = &due.will.message;
+        let Message {
+            name: mqtt_topic,
+            is_retained,
+            ..
+        } = &due.will.message;
         let superseded_after_ms = due.orphaned_connection_start_ms.filter(|_| *is_retained);
         let can_be_superseded = superseded_after_ms.is_some();
         let mut start_offset = self.resolve_offset(packed.partition, Position::End).await?;
         let mut last_publisher = None;
         if can_be_superseded {
-            let page =
-                self.fetch_retained(mqtt_topic, "", vec![(packed.partition, start_offset)]).await?;
-            let publisher = page.found.first().map(|retained| &retained.message.publisher);
+            let page = self
+                .fetch_retained(mqtt_topic, "", vec![(packed.partition, start_offset)])
+                .await?;
+            let publisher = page
+                .found
+                .first()
+                .map(|retained| &retained.message.publisher);
             last_publisher = publisher.map(|id| String::from_utf8_lossy(id).into_owned());
         }
 
@@ -111,26 +128,34 @@ impl ShardClient {
                 header: (!any_publisher_conflicts)
                     .then(|| (record::CLIENT.into(), due.client_id.into())),
             };
-            let Some(conflict) =
-                self.call_leader(packed.partition, &request, CALL_TIME_MAX).await?
+            let Some(conflict) = self
+                .call_leader(packed.partition, &request, CALL_TIME_MAX)
+                .await?
             else {
                 break;
             };
             start_offset = conflict.offset + 1;
-            last_publisher =
-                header_text(&gateway::stored::parse_record(&conflict.record), record::CLIENT)
-                    .map(str::to_owned);
+            last_publisher = header_text(
+                &gateway::stored::parse_record(&conflict.record),
+                record::CLIENT,
+            )
+            .map(str::to_owned);
         }
         Ok(true)
     }
 
     /// When a client connected, if it is connected now and has a will for `mqtt_topic`.
     async fn connected_with_will(&self, client_id: &str, mqtt_topic: &str) -> Result<Option<i64>> {
-        Ok(match self.call(client_id, Request::Describe(client_id.into())).await? {
-            Reply::Described(session, _) if session.will.as_deref() == Some(mqtt_topic) => {
-                session.holder.map(|_| session.since_ms)
-            }
-            _ => None,
-        })
+        Ok(
+            match self
+                .call(client_id, Request::Describe(client_id.into()))
+                .await?
+            {
+                Reply::Described(session, _) if session.will.as_deref() == Some(mqtt_topic) => {
+                    session.holder.map(|_| session.since_ms)
+                }
+                _ => None,
+            },
+        )
     }
 }

@@ -55,7 +55,10 @@ impl Changes {
     }
 
     pub(super) fn put_encoded(&mut self, kind: u8, name: &str, value: Option<Vec<u8>>) {
-        self.records.push(CoordinatorRecord { key: [&[kind], name.as_bytes()].concat(), value });
+        self.records.push(CoordinatorRecord {
+            key: [&[kind], name.as_bytes()].concat(),
+            value,
+        });
     }
 }
 

@@ -29,7 +29,11 @@ struct Deletion {
 
 fn digest(name: &str) -> u64 {
     let signed = ScramHash::Sha256.sign(&Secret::new(""), name.as_bytes());
-    signed.expose().first_chunk().copied().map_or(0, u64::from_be_bytes)
+    signed
+        .expose()
+        .first_chunk()
+        .copied()
+        .map_or(0, u64::from_be_bytes)
 }
 
 impl RetainedDeletions {
@@ -68,7 +72,10 @@ impl RetainedDeletions {
         }
 
         let digest = digest(&incoming.message.name);
-        let deletion = Deletion { timestamp: incoming.timestamp, partition: incoming.partition };
+        let deletion = Deletion {
+            timestamp: incoming.timestamp,
+            partition: incoming.partition,
+        };
         let last_deletion = self.by_digest.get(&digest).copied();
         // A timestamp in the future comes from a wrong clock, and gives no order.
         let is_superseded = last_deletion.is_some_and(|last_deletion| {

@@ -133,8 +133,10 @@ struct Matches {
 
 impl IndexedFilter {
     fn matches_in(&mut self, partition: PartitionId) -> &mut Matches {
-        let index =
-            self.matches.binary_search_by_key(&partition, |(id, _)| *id).unwrap_or_else(|index| {
+        let index = self
+            .matches
+            .binary_search_by_key(&partition, |(id, _)| *id)
+            .unwrap_or_else(|index| {
                 self.matches.insert(index, (partition, Matches::default()));
                 index
             });
@@ -178,19 +180,21 @@ impl FilterIndex {
     /// The number of matches in each span is stored after the spans. Older records lack it, and count one match per span.
     pub(super) fn replay_filter(&mut self, filter: &str, value: Option<&[u8]>) {
         type Stored = (Vec<(PartitionId, Matches)>, Vec<Vec<u64>>);
-        let tracked = value.and_then(decode_with_trailer).map(|(mut matches, counts): Stored| {
-            let mut counts = counts.into_iter();
-            for (_, in_partition) in &mut matches {
-                in_partition.counts = counts.next().unwrap_or_default();
-                in_partition.counts.resize(in_partition.spans.len(), 1);
-            }
-            RefCell::new(IndexedFilter {
-                filter: filter.into(),
-                subscription_count: 0,
-                is_changed: false,
-                matches,
-            })
-        });
+        let tracked = value
+            .and_then(decode_with_trailer)
+            .map(|(mut matches, counts): Stored| {
+                let mut counts = counts.into_iter();
+                for (_, in_partition) in &mut matches {
+                    in_partition.counts = counts.next().unwrap_or_default();
+                    in_partition.counts.resize(in_partition.spans.len(), 1);
+                }
+                RefCell::new(IndexedFilter {
+                    filter: filter.into(),
+                    subscription_count: 0,
+                    is_changed: false,
+                    matches,
+                })
+            });
 
         // List the filter in `changed`, so that `finish_replay` checks whether a session still uses it.
         match &tracked {
@@ -207,7 +211,9 @@ impl FilterIndex {
         self.changed.retain(|filter| {
             self.filters.update(filter, |value| {
                 value.take_if(|indexed| indexed.get_mut().subscription_count == 0);
-                value.as_mut().is_none_or(|indexed| indexed.get_mut().is_changed)
+                value
+                    .as_mut()
+                    .is_none_or(|indexed| indexed.get_mut().is_changed)
             })
         });
     }
@@ -218,8 +224,10 @@ impl FilterIndex {
             let tracked = value.get_or_insert_with(|| {
                 let filter: Arc<str> = filter.into();
                 self.changed.insert(filter.clone());
-                let unscanned_matches =
-                    |scanned: &Range<i64>| Matches { from: scanned.end, ..Matches::default() };
+                let unscanned_matches = |scanned: &Range<i64>| Matches {
+                    from: scanned.end,
+                    ..Matches::default()
+                };
                 let matches = self
                     .scan_state
                     .offsets
@@ -240,11 +248,14 @@ impl FilterIndex {
     /// Counts one subscription fewer with this filter, and removes the filter with its last one.
     pub(super) fn untrack(&mut self, filter: &str) {
         self.filters.update(filter, |value| {
-            let Some(tracked) = value.as_mut().map(RefCell::get_mut) else { return };
+            let Some(tracked) = value.as_mut().map(RefCell::get_mut) else {
+                return;
+            };
             tracked.subscription_count -= 1;
             let is_unused = tracked.subscription_count == 0;
             let unused = value.take_if(|_| is_unused);
-            self.changed.extend(unused.map(|indexed| indexed.into_inner().filter));
+            self.changed
+                .extend(unused.map(|indexed| indexed.into_inner().filter));
         });
     }
 
@@ -260,8 +271,11 @@ impl FilterIndex {
             };
             for (partition, matches) in &mut indexed.matches {
                 let cursor = partition_value(cursors, *partition).unwrap_or(0);
-                let consumed_spans =
-                    matches.spans.iter().take_while(|span| span.end <= cursor).count();
+                let consumed_spans = matches
+                    .spans
+                    .iter()
+                    .take_while(|span| span.end <= cursor)
+                    .count();
                 matches.counts.drain(..consumed_spans);
                 // The index knows nothing about matches below `from`.
                 matches.from = matches
@@ -286,7 +300,12 @@ impl FilterIndex {
                 .flat_map(|subscription| self.spans(subscription, cursors, partition));
             let mut spans = Vec::from_iter(spans);
             spans.sort_unstable_by_key(|span| span.start);
-            Backlog { partition, first: scanned.start, spans, indexed_end: scanned.end }
+            Backlog {
+                partition,
+                first: scanned.start,
+                spans,
+                indexed_end: scanned.end,
+            }
         };
         self.scan_state.offsets.iter().map(of_partition).collect()
     }
@@ -298,12 +317,19 @@ impl FilterIndex {
         cursors: &PartitionOffsets,
         partition: PartitionId,
     ) -> Vec<Range<i64>> {
-        let entry =
-            self.filters.get(&subscription.filter).zip(self.scan_state.offsets.get(&partition));
-        let Some((tracked, scanned)) = entry else { return Vec::new() };
+        let entry = self
+            .filters
+            .get(&subscription.filter)
+            .zip(self.scan_state.offsets.get(&partition));
+        let Some((tracked, scanned)) = entry else {
+            return Vec::new();
+        };
         let lower_bounds =
             [cursors, &subscription.since].map(|offsets| partition_value(offsets, partition));
-        let start = lower_bounds.into_iter().flatten().fold(scanned.start, i64::max);
+        let start = lower_bounds
+            .into_iter()
+            .flatten()
+            .fold(scanned.start, i64::max);
 
         let tracked = tracked.borrow();
         let matches = tracked.matches.iter().filter(|(id, _)| *id == partition);
@@ -311,7 +337,10 @@ impl FilterIndex {
         let spans = matches.flat_map(|(_, matches)| {
             std::iter::once(0..matches.from).chain(matches.spans.iter().cloned())
         });
-        spans.map(|span| span.start.max(start)..span.end).filter(|span| !span.is_empty()).collect()
+        spans
+            .map(|span| span.start.max(start)..span.end)
+            .filter(|span| !span.is_empty())
+            .collect()
     }
 
     /// Counts the undelivered messages of a subscription, for each partition that has some. It uses the offset ranges (spans) in which the filter has matched, each with its number of matches.
@@ -322,13 +351,21 @@ impl FilterIndex {
         subscription: &Subscription,
         cursors: &PartitionOffsets,
     ) -> Vec<PendingMessages> {
-        let Some(tracked) = self.filters.get(&subscription.filter) else { return Vec::new() };
+        let Some(tracked) = self.filters.get(&subscription.filter) else {
+            return Vec::new();
+        };
         let in_partition = |(partition, matches): &(PartitionId, Matches)| {
-            let scan_start =
-                self.scan_state.offsets.get(partition).map_or(0, |scanned| scanned.start);
+            let scan_start = self
+                .scan_state
+                .offsets
+                .get(partition)
+                .map_or(0, |scanned| scanned.start);
             let lower_bounds =
                 [cursors, &subscription.since].map(|offsets| partition_value(offsets, *partition));
-            let start = lower_bounds.into_iter().flatten().fold(scan_start, i64::max);
+            let start = lower_bounds
+                .into_iter()
+                .flatten()
+                .fold(scan_start, i64::max);
             let mut spans = matches
                 .spans
                 .iter()
@@ -345,12 +382,20 @@ impl FilterIndex {
                     .sum(),
             })
         };
-        tracked.borrow().matches.iter().filter_map(in_partition).collect()
+        tracked
+            .borrow()
+            .matches
+            .iter()
+            .filter_map(in_partition)
+            .collect()
     }
 
     /// The prefix under which the records of a partition were scanned.
     pub(super) fn prefix(&self, partition: PartitionId) -> Option<&str> {
-        self.scan_state.prefixes.get(&partition).map(|prefix| &**prefix)
+        self.scan_state
+            .prefixes
+            .get(&partition)
+            .map(|prefix| &**prefix)
     }
 
     /// Whether the MQTT topic prefix that is mapped to a partition has changed since the shard read it. `prefix` is the present one, or `None` if the partition is no longer mapped.
@@ -367,26 +412,43 @@ impl FilterIndex {
 
     /// The leader epoch of the scanned offsets in each partition that has one.
     pub(super) fn epochs(&self) -> impl Iterator<Item = (PartitionId, i32)> {
-        self.scan_state.epochs.iter().map(|(partition, (_, newest))| (*partition, *newest))
+        self.scan_state
+            .epochs
+            .iter()
+            .map(|(partition, (_, newest))| (*partition, *newest))
     }
 
     pub(super) fn epoch(&self, partition: PartitionId) -> Option<i32> {
-        self.scan_state.epochs.get(&partition).map(|(_, newest)| *newest)
+        self.scan_state
+            .epochs
+            .get(&partition)
+            .map(|(_, newest)| *newest)
     }
 
     /// The leader epochs of a session's offsets. A cursor that was stored without an epoch gets the first one that the shard has recorded.
     /// A partition without a cursor gets the shard's present epoch.
     pub(super) fn epochs_of(&self, progress: &Progress) -> Epochs {
         let default_epoch = |(&partition, &(first, newest)): (&PartitionId, &(i32, i32))| {
-            (partition, partition_value(&progress.cursors, partition).map_or(newest, |_| first))
+            (
+                partition,
+                partition_value(&progress.cursors, partition).map_or(newest, |_| first),
+            )
         };
-        let epochs =
-            self.scan_state.epochs.iter().map(default_epoch).chain(progress.epochs.iter().copied());
+        let epochs = self
+            .scan_state
+            .epochs
+            .iter()
+            .map(default_epoch)
+            .chain(progress.epochs.iter().copied());
         epochs.collect::<BTreeMap<_, _>>().into_iter().collect()
     }
 
     pub(super) fn set_epoch(&mut self, partition: PartitionId, epoch: i32) {
-        let (_, newest) = self.scan_state.epochs.entry(partition).or_insert((epoch, epoch));
+        let (_, newest) = self
+            .scan_state
+            .epochs
+            .entry(partition)
+            .or_insert((epoch, epoch));
         *newest = epoch;
         self.is_scan_dirty = true;
     }
@@ -410,8 +472,12 @@ impl FilterIndex {
 
     /// Sets the MQTT topic prefix that is mapped to a partition. A record's MQTT topic is that prefix and its key, so a new prefix renames all earlier records. They are then no longer delivered: the indexed range restarts at its end.
     pub(super) fn set_prefix(&mut self, partition: PartitionId, prefix: &Arc<str>) {
-        let ScanState { offsets, prefixes, .. } = &mut self.scan_state;
-        let Some(offsets) = offsets.get_mut(&partition) else { return };
+        let ScanState {
+            offsets, prefixes, ..
+        } = &mut self.scan_state;
+        let Some(offsets) = offsets.get_mut(&partition) else {
+            return;
+        };
         let old_prefix = prefixes.insert(partition, prefix.clone());
         if old_prefix.is_some_and(|old_prefix| old_prefix != *prefix) {
             offsets.start = offsets.end;
@@ -430,9 +496,15 @@ impl FilterIndex {
         changes: &mut Changes,
     ) {
         let previous_count = self.scan_state.offsets.len();
-        self.scan_state.offsets.retain(|partition, _| mapped.contains_key(partition));
-        self.scan_state.prefixes.retain(|partition, _| mapped.contains_key(partition));
-        self.scan_state.epochs.retain(|partition, _| mapped.contains_key(partition));
+        self.scan_state
+            .offsets
+            .retain(|partition, _| mapped.contains_key(partition));
+        self.scan_state
+            .prefixes
+            .retain(|partition, _| mapped.contains_key(partition));
+        self.scan_state
+            .epochs
+            .retain(|partition, _| mapped.contains_key(partition));
         self.is_scan_dirty |= self.scan_state.offsets.len() < previous_count;
         for (partition, prefix) in mapped {
             self.set_prefix(*partition, prefix);
@@ -450,7 +522,11 @@ impl FilterIndex {
 
     /// Starts the scan of a partition at `offset`, or moves it back there after a truncation.
     pub(super) fn start_scan(&mut self, partition: PartitionId, offset: i64) {
-        let scanned = self.scan_state.offsets.entry(partition).or_insert(offset..offset);
+        let scanned = self
+            .scan_state
+            .offsets
+            .entry(partition)
+            .or_insert(offset..offset);
         *scanned = scanned.start.min(offset)..scanned.end.min(offset);
         self.is_scan_dirty = true;
     }
@@ -472,24 +548,30 @@ impl FilterIndex {
                 }
             });
         }
-        self.scan_state.offsets.entry(partition).and_modify(|scanned| scanned.end = end);
+        self.scan_state
+            .offsets
+            .entry(partition)
+            .and_modify(|scanned| scanned.end = end);
         self.is_scan_dirty = true;
     }
 
     /// Writes the index to the state log: first the match ranges of each topic filter that has changed, then the offsets up to which the partitions were read. In that order, a new leader that resumes from those offsets misses no match.
     pub(super) fn checkpoint(&mut self, changes: &mut Changes) {
         for filter in std::mem::take(&mut self.changed) {
-            self.filters.update(&filter, |value| match value.as_mut().map(RefCell::get_mut) {
-                Some(tracked) => {
-                    tracked.is_changed = false;
-                    tracked
-                        .matches
-                        .retain(|(partition, _)| self.scan_state.offsets.contains_key(partition));
-                    let counts =
-                        Vec::from_iter(tracked.matches.iter().map(|(_, matches)| &matches.counts));
-                    changes.put(FILTER, &filter, &(&tracked.matches, counts));
+            self.filters.update(&filter, |value| {
+                match value.as_mut().map(RefCell::get_mut) {
+                    Some(tracked) => {
+                        tracked.is_changed = false;
+                        tracked.matches.retain(|(partition, _)| {
+                            self.scan_state.offsets.contains_key(partition)
+                        });
+                        let counts = Vec::from_iter(
+                            tracked.matches.iter().map(|(_, matches)| &matches.counts),
+                        );
+                        changes.put(FILTER, &filter, &(&tracked.matches, counts));
+                    }
+                    None => changes.delete(FILTER, &filter),
                 }
-                None => changes.delete(FILTER, &filter),
             });
         }
         if std::mem::take(&mut self.is_scan_dirty) {
@@ -499,12 +581,22 @@ impl FilterIndex {
     }
 
     fn record_checkpointed_ends(&mut self) {
-        self.stored_ends =
-            self.scan_state.offsets.iter().map(|(id, scanned)| (*id, scanned.end)).collect();
+        self.stored_ends = self
+            .scan_state
+            .offsets
+            .iter()
+            .map(|(id, scanned)| (*id, scanned.end))
+            .collect();
     }
 
     /// The offset from which a new leader would scan a partition.
     pub(super) fn stored_scan_end(&self, partition: PartitionId) -> Option<i64> {
-        Some(self.scan_state.offsets.get(&partition)?.end.min(*self.stored_ends.get(&partition)?))
+        Some(
+            self.scan_state
+                .offsets
+                .get(&partition)?
+                .end
+                .min(*self.stored_ends.get(&partition)?),
+        )
     }
 }

@@ -142,7 +142,9 @@ impl SessionTable {
             let is_other_user =
                 claim.has_authentication && existing.peer.principal != claim.peer.principal;
             let has_ended = existing.is_over
-                || existing.expires_at_ms().is_some_and(|expiry_ms| expiry_ms <= now_ms);
+                || existing
+                    .expires_at_ms()
+                    .is_some_and(|expiry_ms| expiry_ms <= now_ms);
 
             match existing.holder {
                 Some(holder) if holder == claim.holder => return self.claim_reply(client_id),
@@ -158,7 +160,9 @@ impl SessionTable {
                 _ => {}
             }
 
-            let is_due = existing.next_timer_ms().is_some_and(|due_ms| due_ms <= now_ms);
+            let is_due = existing
+                .next_timer_ms()
+                .is_some_and(|due_ms| due_ms <= now_ms);
             if existing.holder.is_some() || is_due || claim.is_clean || is_other_user {
                 self.update_session(client_id, changes, |table, session| {
                     table.detach(session, now_ms, Detach::Abrupt);
@@ -169,9 +173,21 @@ impl SessionTable {
             }
         }
 
-        let Claim { holder, peer, expiry_seconds, will, has_authentication: is_guarded, .. } =
-            claim;
-        let sessions_of_user = || if is_guarded { self.owners.count(&peer.principal) } else { 0 };
+        let Claim {
+            holder,
+            peer,
+            expiry_seconds,
+            will,
+            has_authentication: is_guarded,
+            ..
+        } = claim;
+        let sessions_of_user = || {
+            if is_guarded {
+                self.owners.count(&peer.principal)
+            } else {
+                0
+            }
+        };
         let session = match self.sessions.get(client_id) {
             Some(existing) if !existing.tasks.is_empty() => return Reply::Later,
             None if !broker::access::share::fits_user_limit(
@@ -184,7 +200,8 @@ impl SessionTable {
             }
             _ => self.take(client_id),
         };
-        self.owners.register(&peer.principal, expiry_seconds, changes);
+        self.owners
+            .register(&peer.principal, expiry_seconds, changes);
 
         let birth = holder.token;
         let holder = Some(holder);
@@ -224,7 +241,9 @@ impl SessionTable {
     /// The reply to a connection that has acquired the session of `client_id`. For a resumed session, it has the stored state, and the offset ranges in which messages wait. For a session that this connection has created, it is empty.
     fn claim_reply(&mut self, client_id: &str) -> Reply {
         let resumed = self.sessions.get(client_id).filter(|session| {
-            session.holder.is_some_and(|holder| holder.token != session.first_holder_token)
+            session
+                .holder
+                .is_some_and(|holder| holder.token != session.first_holder_token)
         });
         Reply::Claimed(resumed.map(|session| {
             Box::new(Resumed {
@@ -253,11 +272,11 @@ impl SessionTable {
         release: Option<Release>,
         changes: &mut Changes,
     ) -> Reply {
-        match self
-            .sessions
-            .get(client_id)
-            .filter(|session| session.holder.is_some_and(|holder| holder.token == save.token))
-        {
+        match self.sessions.get(client_id).filter(|session| {
+            session
+                .holder
+                .is_some_and(|holder| holder.token == save.token)
+        }) {
             None => return Reply::Gone,
             Some(session) if save.number <= session.last_save_number => return Reply::Done,
             Some(session) if self.fits_memory_limit(session, save.subscriptions.as_deref()) => {}
@@ -272,7 +291,11 @@ impl SessionTable {
             session
                 .indexed_subscriptions()
                 .for_each(|subscription| self.index.prune(&subscription.filter, &progress.cursors));
-            changes.put(PROGRESS, client_id, &(save.number, progress, &progress.epochs));
+            changes.put(
+                PROGRESS,
+                client_id,
+                &(save.number, progress, &progress.epochs),
+            );
             session.last_save_number = save.number;
             session.is_stale = false;
             session.has_progress_record = true;
@@ -294,7 +317,11 @@ impl SessionTable {
                 session.is_stale = false;
             }
 
-            if let Some(Release { keeps_will, expiry_seconds }) = release {
+            if let Some(Release {
+                keeps_will,
+                expiry_seconds,
+            }) = release
+            {
                 session.will.take_if(|_| !keeps_will);
                 session.expiry_seconds = expiry_seconds;
                 table.detach(session, now_ms, Detach::Graceful);
@@ -315,7 +342,9 @@ impl SessionTable {
         });
         let user = Some(&*session.peer.principal).filter(|principal| *principal != ANONYMOUS);
         added_bytes == 0
-            || self.subscription_bytes.has_capacity_for(user, added_bytes, LARGE_SESSIONS_BYTES_MAX)
+            || self
+                .subscription_bytes
+                .has_capacity_for(user, added_bytes, LARGE_SESSIONS_BYTES_MAX)
     }
 
     /// Ends a session for an operator. A connected session stays, and the reply names its connection.
@@ -351,7 +380,11 @@ impl SessionTable {
         }
 
         let mut lost = Vec::new();
-        if self.connections_by_node.keys().any(|&(node, epoch)| is_lost(node, epoch)) {
+        if self
+            .connections_by_node
+            .keys()
+            .any(|&(node, epoch)| is_lost(node, epoch))
+        {
             let connected = self
                 .sessions
                 .iter()
@@ -363,8 +396,10 @@ impl SessionTable {
         }
 
         let due = self.timers.due(now_ms).take(CHANGES_PER_TICK_MAX);
-        for client_id in
-            due.chain(lost.iter().map(|(client_id, _)| client_id)).cloned().collect::<Vec<_>>()
+        for client_id in due
+            .chain(lost.iter().map(|(client_id, _)| client_id))
+            .cloned()
+            .collect::<Vec<_>>()
         {
             self.update_session(&client_id, changes, |table, session| {
                 table.detach(session, now_ms, Detach::Abrupt);
@@ -393,7 +428,9 @@ impl SessionTable {
         let user_sessions = candidates
             .filter(|(_, session)| !session.is_over && deleted.contains(&session.peer.principal));
         let clients = Vec::from_iter(
-            user_sessions.map(|(client_id, _)| client_id.clone()).take(CHANGES_PER_TICK_MAX),
+            user_sessions
+                .map(|(client_id, _)| client_id.clone())
+                .take(CHANGES_PER_TICK_MAX),
         );
         for client_id in &clients {
             self.update_session(client_id, changes, |table, session| {
@@ -422,7 +459,12 @@ impl SessionTable {
         has_failed: bool,
         changes: &mut Changes,
     ) {
-        if self.sessions.get(client_id).and_then(|session| session.tasks.first()) != Some(task) {
+        if self
+            .sessions
+            .get(client_id)
+            .and_then(|session| session.tasks.first())
+            != Some(task)
+        {
             return;
         }
         self.with_running_task.remove(client_id);
@@ -431,15 +473,21 @@ impl SessionTable {
             if let SessionTask::Append(packed) = finished
                 && has_failed
             {
-                session.progress.received.retain(|(packet_id, _)| !packed.ids.contains(packet_id));
+                session
+                    .progress
+                    .received
+                    .retain(|(packet_id, _)| !packed.ids.contains(packet_id));
             }
         });
     }
 
     /// About how many messages of a partition wait for clients that are offline.
     pub(super) fn count_offline_backlog(&self, partition: PartitionId) -> u64 {
-        let waiting =
-            self.sessions.values().filter(|session| session.holder.is_none()).map(|session| {
+        let waiting = self
+            .sessions
+            .values()
+            .filter(|session| session.holder.is_none())
+            .map(|session| {
                 let Progress { cursors, sent, .. } = &session.progress;
                 let sent = sent.iter().filter(
                     |message| matches!(message.source, Source::Record(id, _) if id == partition),
@@ -465,7 +513,11 @@ impl SessionTable {
     }
 
     pub(super) fn describe(&self, client_id: &str) -> Reply {
-        match self.sessions.get_key_value(client_id).filter(|(_, session)| !session.is_over) {
+        match self
+            .sessions
+            .get_key_value(client_id)
+            .filter(|(_, session)| !session.is_over)
+        {
             Some((client_id, session)) => Reply::Described(
                 Box::new(summary(client_id, session)),
                 session.subscriptions.clone(),
@@ -475,12 +527,19 @@ impl SessionTable {
     }
 
     pub(super) fn list(&self, prefix: &str, after: &str, count: usize) -> Vec<Summary> {
-        let start = if after < prefix { Bound::Included(prefix) } else { Bound::Excluded(after) };
+        let start = if after < prefix {
+            Bound::Included(prefix)
+        } else {
+            Bound::Excluded(after)
+        };
         let matching = self.sessions.range::<str, _>((start, Bound::Unbounded));
         let matching = matching
             .take_while(|(client_id, _)| client_id.starts_with(prefix))
             .filter(|(_, session)| !session.is_over);
-        matching.take(count).map(|(client_id, session)| summary(client_id, session)).collect()
+        matching
+            .take(count)
+            .map(|(client_id, session)| summary(client_id, session))
+            .collect()
     }
 
     /// Detaches the session's connection, if it has one, and starts the session's expiry interval. QoS 2 batches that may not have reached their topics (the outbox) become tasks that append them again.
@@ -494,12 +553,18 @@ impl SessionTable {
             session.is_stale = session.is_stale || how == Detach::Abrupt;
             // The clock may be behind the true time. Extend the expiry by that much, so that the session does not end early.
             if session.expiry_seconds > 0 {
-                session.expiry_seconds =
-                    session.expiry_seconds.saturating_add(self.clock_uncertainty_seconds);
+                session.expiry_seconds = session
+                    .expiry_seconds
+                    .saturating_add(self.clock_uncertainty_seconds);
             }
-            session.tasks.extend(session.progress.outbox.drain(..).map(SessionTask::Append));
+            session
+                .tasks
+                .extend(session.progress.outbox.drain(..).map(SessionTask::Append));
         }
-        if session.expires_at_ms().is_some_and(|expiry_ms| expiry_ms <= now_ms) {
+        if session
+            .expires_at_ms()
+            .is_some_and(|expiry_ms| expiry_ms <= now_ms)
+        {
             self.end_session(session);
         } else if session.will_due_ms().is_some_and(|due_ms| due_ms <= now_ms) {
             queue_will(session);
@@ -531,7 +596,10 @@ impl SessionTable {
             .indexed_subscriptions()
             .skip(unchanged_count)
             .for_each(|subscription| self.index.track(&subscription.filter));
-        old_filters.iter().skip(unchanged_count).for_each(|filter| self.index.untrack(filter));
+        old_filters
+            .iter()
+            .skip(unchanged_count)
+            .for_each(|filter| self.index.untrack(filter));
 
         let memberships = session
             .subscriptions
@@ -543,7 +611,9 @@ impl SessionTable {
             .into_iter()
             .filter_map(|subscription| subscription.membership)
             .filter(|membership| !remaining_members.contains(&membership.member));
-        session.tasks.extend(ended_memberships.map(|membership| SessionTask::Leave(*membership)));
+        session
+            .tasks
+            .extend(ended_memberships.map(|membership| SessionTask::Leave(*membership)));
     }
 
     /// Applies `change` to a session, if it exists, and stores the result.
@@ -576,7 +646,9 @@ impl SessionTable {
         if let Some(task) = session.tasks.first()
             && self.with_running_task.insert(client_id.clone())
         {
-            changes.work.push(Work::SessionTask(client_id.clone(), task.clone()));
+            changes
+                .work
+                .push(Work::SessionTask(client_id.clone(), task.clone()));
         }
 
         if !is_gone {
@@ -589,11 +661,17 @@ impl SessionTable {
     /// Adds a session to the table, with its timer and its counts. It writes no record.
     fn insert(&mut self, client_id: Arc<str>, session: Box<Session>) {
         self.owners.add(&session.peer.principal);
-        self.subscription_bytes
-            .add(Some(&session.peer.principal), excess_subscription_bytes(&session.subscriptions));
-        self.timers.reschedule(&client_id, None, session.next_timer_ms());
+        self.subscription_bytes.add(
+            Some(&session.peer.principal),
+            excess_subscription_bytes(&session.subscriptions),
+        );
+        self.timers
+            .reschedule(&client_id, None, session.next_timer_ms());
         if let Some(holder) = session.holder {
-            *self.connections_by_node.entry((holder.node, holder.epoch)).or_default() += 1;
+            *self
+                .connections_by_node
+                .entry((holder.node, holder.epoch))
+                .or_default() += 1;
         }
         self.sessions.insert(client_id, session);
     }
@@ -606,11 +684,15 @@ impl SessionTable {
             Some(&session.peer.principal),
             excess_subscription_bytes(&session.subscriptions),
         );
-        self.timers.reschedule(&client_id, session.next_timer_ms(), None);
+        self.timers
+            .reschedule(&client_id, session.next_timer_ms(), None);
         if let Some(holder) = session.holder
-            && let Some(count @ 2..) = self.connections_by_node.remove(&(holder.node, holder.epoch))
+            && let Some(count @ 2..) = self
+                .connections_by_node
+                .remove(&(holder.node, holder.epoch))
         {
-            self.connections_by_node.insert((holder.node, holder.epoch), count - 1);
+            self.connections_by_node
+                .insert((holder.node, holder.epoch), count - 1);
         }
         Some((client_id, session))
     }
@@ -619,8 +701,10 @@ impl SessionTable {
 /// The approximate memory of a session's subscriptions, beyond what every session may have.
 fn excess_subscription_bytes(subscriptions: &[Subscription]) -> usize {
     const ENTRY_BYTES: usize = 256;
-    let bytes: usize =
-        subscriptions.iter().map(|subscription| ENTRY_BYTES + subscription.filter.len()).sum();
+    let bytes: usize = subscriptions
+        .iter()
+        .map(|subscription| ENTRY_BYTES + subscription.filter.len())
+        .sum();
     bytes.saturating_sub(SMALL_SESSION_SUBSCRIPTIONS_MAX * (2 * ENTRY_BYTES + 8))
 }
 
@@ -628,9 +712,13 @@ fn excess_subscription_bytes(subscriptions: &[Subscription]) -> usize {
 ///
 /// A stale session has lost its connection without a last save, as when its node dies. Its will is orphaned: it carries the time of that connection, so that it can yield to what a later connection has published.
 fn queue_will(session: &mut Session) {
-    let Some(will) = session.will.take() else { return };
-    let (peer, connected_ms) =
-        (session.peer.clone(), session.connected_ms.unwrap_or(session.since_ms));
+    let Some(will) = session.will.take() else {
+        return;
+    };
+    let (peer, connected_ms) = (
+        session.peer.clone(),
+        session.connected_ms.unwrap_or(session.since_ms),
+    );
     session.tasks.push(if session.is_stale {
         SessionTask::PublishOrphaned(will, peer, connected_ms)
     } else {

@@ -13,7 +13,9 @@ pub type Epochs = Vec<(PartitionId, i32)>;
 /// Looks up the offset or the epoch of one partition in a list that is sorted by partition.
 #[must_use]
 pub fn partition_value<T: Copy>(entries: &[(PartitionId, T)], partition: PartitionId) -> Option<T> {
-    let index = entries.binary_search_by_key(&partition, |(id, _)| *id).ok()?;
+    let index = entries
+        .binary_search_by_key(&partition, |(id, _)| *id)
+        .ok()?;
     entries.get(index).map(|(_, value)| *value)
 }
 

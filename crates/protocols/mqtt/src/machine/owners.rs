@@ -29,17 +29,29 @@ struct Trailer {
 
 impl Account {
     fn of(policy: &Policy, user: &str) -> Account {
-        let id = policy.deletions().get(user).map(|deletion| deletion.successor);
-        Account { id: id.unwrap_or_default(), password: policy.password_version(user) }
+        let id = policy
+            .deletions()
+            .get(user)
+            .map(|deletion| deletion.successor);
+        Account {
+            id: id.unwrap_or_default(),
+            password: policy.password_version(user),
+        }
     }
 
     fn decode(value: &[u8]) -> Option<Account> {
         let (incarnation, Trailer { id, lacks_password }) = decode_with_trailer(value)?;
-        Some(Account { id, password: (!lacks_password).then_some(incarnation) })
+        Some(Account {
+            id,
+            password: (!lacks_password).then_some(incarnation),
+        })
     }
 
     fn to_record(self) -> (PasswordVersion, Trailer) {
-        let trailer = Trailer { id: self.id, lacks_password: self.password.is_none() };
+        let trailer = Trailer {
+            id: self.id,
+            lacks_password: self.password.is_none(),
+        };
         (self.password.unwrap_or_default(), trailer)
     }
 
@@ -65,8 +77,11 @@ pub(super) struct SessionOwners {
 impl SessionOwners {
     pub(super) fn replay(&mut self, principal: &str, value: Option<&[u8]>) {
         self.stored.remove(principal);
-        self.stored
-            .extend(value.and_then(Account::decode).map(|account| (principal.into(), account)));
+        self.stored.extend(
+            value
+                .and_then(Account::decode)
+                .map(|account| (principal.into(), account)),
+        );
     }
 
     pub(super) fn count(&self, principal: &str) -> usize {
@@ -74,7 +89,9 @@ impl SessionOwners {
     }
 
     pub(super) fn has_permissions(&self, principal: &str) -> bool {
-        self.accounts.as_ref().is_none_or(|accounts| accounts.has_permissions(principal))
+        self.accounts
+            .as_ref()
+            .is_none_or(|accounts| accounts.has_permissions(principal))
     }
 
     pub(super) fn add(&mut self, principal: &str) {
@@ -95,7 +112,9 @@ impl SessionOwners {
     ///
     /// Two cases need no record. One is the default account, which a missing record stands for. The other is a session that ends with its connection, if the user's name was never deleted before (the default id).
     pub(super) fn register(&mut self, principal: &str, expiry_seconds: u32, changes: &mut Changes) {
-        let Some(current) = self.current(principal) else { return };
+        let Some(current) = self.current(principal) else {
+            return;
+        };
         if expiry_seconds == 0 && current.id == UserId::default() {
             return;
         }
@@ -106,16 +125,23 @@ impl SessionOwners {
 
     /// Compares the users that have sessions with the security policy, if that has changed. It marks a user as deleted if its account has ended, and as logged out if its credentials were revoked.
     pub(super) fn check_policy(&mut self, changes: &mut Changes) {
-        let Some(policy) = self.accounts.as_ref().map(|accounts| accounts.policy()) else { return };
+        let Some(policy) = self.accounts.as_ref().map(|accounts| accounts.policy()) else {
+            return;
+        };
         let previous_policy = self.checked_policy.replace(policy.clone());
         if previous_policy.is_some_and(|previous| Arc::ptr_eq(&previous, &policy)) {
             return;
         }
 
         // A user without a stored record has the default account.
-        let unstored = self.session_counts.keys().filter(|user| !self.stored.contains_key(*user));
+        let unstored = self
+            .session_counts
+            .keys()
+            .filter(|user| !self.stored.contains_key(*user));
         for principal in Vec::from_iter(self.stored.keys().chain(unstored).cloned()) {
-            let Some(current) = self.current(&principal) else { continue };
+            let Some(current) = self.current(&principal) else {
+                continue;
+            };
             let stored_account = self.stored.get(&principal).copied().unwrap_or_default();
             if stored_account.is_ended_by(current) {
                 self.deleted.insert(principal);
@@ -130,7 +156,10 @@ impl SessionOwners {
 
     /// The account of a user in the last reviewed policy.
     fn current(&self, principal: &str) -> Option<Account> {
-        Some(Account::of(self.checked_policy.as_ref()?, principal.strip_prefix("User:")?))
+        Some(Account::of(
+            self.checked_policy.as_ref()?,
+            principal.strip_prefix("User:")?,
+        ))
     }
 
     fn store(&mut self, principal: &str, account: Account, changes: &mut Changes) {

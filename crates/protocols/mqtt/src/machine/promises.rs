@@ -24,17 +24,21 @@ impl Reservations {
     /// Reserves `bytes` for the next retained message of `mqtt_topic`, and `allowance` for any others.
     pub(super) fn add(&mut self, mqtt_topic: &str, bytes: usize, allowance: usize, now_ms: i64) {
         self.release(mqtt_topic);
-        self.by_name.insert(mqtt_topic.into(), (bytes, now_ms + RESERVATION_MS));
+        self.by_name
+            .insert(mqtt_topic.into(), (bytes, now_ms + RESERVATION_MS));
         if allowance > 0 {
             // A node may use the allowance for `ALLOWANCE_MS`. It stays reserved for twice as long, until the shard has read those messages.
-            self.allowances.push_back((allowance, now_ms + 2 * ALLOWANCE_MS));
+            self.allowances
+                .push_back((allowance, now_ms + 2 * ALLOWANCE_MS));
         }
         self.bytes += bytes + allowance;
     }
 
     /// Removes the reservation for `mqtt_topic`, and returns whether there was one.
     pub(super) fn release(&mut self, mqtt_topic: &str) -> bool {
-        let Some((bytes, _)) = self.by_name.remove(mqtt_topic) else { return false };
+        let Some((bytes, _)) = self.by_name.remove(mqtt_topic) else {
+            return false;
+        };
         self.bytes -= bytes;
         true
     }
@@ -42,6 +46,11 @@ impl Reservations {
     pub(super) fn expire(&mut self, now_ms: i64) {
         self.by_name.retain(|_, (_, until_ms)| *until_ms > now_ms);
         self.allowances.retain(|(_, until_ms)| *until_ms > now_ms);
-        self.bytes = self.by_name.values().chain(&self.allowances).map(|(bytes, _)| bytes).sum();
+        self.bytes = self
+            .by_name
+            .values()
+            .chain(&self.allowances)
+            .map(|(bytes, _)| bytes)
+            .sum();
     }
 }

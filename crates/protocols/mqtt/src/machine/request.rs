@@ -86,9 +86,11 @@ impl Request {
         let epochs = match &self {
             // A claim has no offsets. The wrapper asks the shard to put the epochs into its reply.
             Request::Claim(..) => Epochs::new(),
-            Request::Save(_, save) | Request::Release(_, save, _) => {
-                save.progress.as_ref().map(|progress| progress.epochs.clone()).unwrap_or_default()
-            }
+            Request::Save(_, save) | Request::Release(_, save, _) => save
+                .progress
+                .as_ref()
+                .map(|progress| progress.epochs.clone())
+                .unwrap_or_default(),
             _ => return self,
         };
         Request::WithEpochs(epochs, Box::new(self))
@@ -97,14 +99,22 @@ impl Request {
     /// What it asks for, without its epochs.
     #[must_use]
     pub fn without_epochs(&self) -> &Request {
-        if let Request::WithEpochs(_, request) = self { request } else { self }
+        if let Request::WithEpochs(_, request) = self {
+            request
+        } else {
+            self
+        }
     }
 
     /// A request that selects nothing, and so only waits until the shard has scanned all records below `barrier`, and has committed its
     /// copies of their retained messages.
     #[must_use]
     pub fn wait_for_scan(barrier: PartitionOffsets) -> Request {
-        Request::Retained { filter: "".into(), after: String::new(), barrier }
+        Request::Retained {
+            filter: "".into(),
+            after: String::new(),
+            barrier,
+        }
     }
 }
 
@@ -213,9 +223,16 @@ impl Reply {
     /// Wraps a reply with retained messages in [`Reply::WithSourceTopics`], which carries the source topics that serde skips.
     #[must_use]
     pub fn with_source_topics(mut self) -> Reply {
-        let topics =
-            Vec::from_iter(self.retained().into_iter().map(|retained| retained.topic.take()));
-        if topics.is_empty() { self } else { Reply::WithSourceTopics(topics, Box::new(self)) }
+        let topics = Vec::from_iter(
+            self.retained()
+                .into_iter()
+                .map(|retained| retained.topic.take()),
+        );
+        if topics.is_empty() {
+            self
+        } else {
+            Reply::WithSourceTopics(topics, Box::new(self))
+        }
     }
 
     /// Restores the fields that serde skips, which travel in a wrapper around the reply: the leader epochs of a resumed session's offsets, or the Kafka topic of each retained message. Returns the reply without the wrapper.

@@ -29,7 +29,10 @@ const POSITION_BYTES: usize = 64;
 /// The memory that `message` takes as the retained message of `mqtt_topic`, once the client `publisher` has stored it in `topic`.
 #[must_use]
 pub fn retained_bytes(mqtt_topic: &str, message: &Message, publisher: &str, topic: &str) -> usize {
-    let properties = message.properties.as_ref().map_or(0, |properties| encode(properties).len());
+    let properties = message
+        .properties
+        .as_ref()
+        .map_or(0, |properties| encode(properties).len());
     let name_bytes = mqtt_topic.len() + publisher.len() + topic.len();
     ENTRY_BYTES + POSITION_BYTES + name_bytes + message.payload.len() + properties
 }
@@ -69,15 +72,28 @@ pub(super) struct RetainedStore {
 fn decode_retained(mqtt_topic: &str, value: &[u8]) -> Option<RetainedMessage> {
     let (retained, topic): (RetainedMessage, _) = decode_with_trailer(value)?;
     Some(RetainedMessage {
-        message: Message { name: mqtt_topic.to_owned(), ..retained.message },
+        message: Message {
+            name: mqtt_topic.to_owned(),
+            ..retained.message
+        },
         topic,
         ..retained
     })
 }
 
 fn encode_retained(retained: &RetainedMessage) -> Vec<u8> {
-    let message = Message { name: String::new(), ..retained.message.clone() };
-    encode(&(RetainedMessage { message, topic: None, ..*retained }, &retained.topic))
+    let message = Message {
+        name: String::new(),
+        ..retained.message.clone()
+    };
+    encode(&(
+        RetainedMessage {
+            message,
+            topic: None,
+            ..*retained
+        },
+        &retained.topic,
+    ))
 }
 
 impl RetainedStore {
@@ -92,7 +108,9 @@ impl RetainedStore {
             let retained = decode::<RetainedMessage>(&old);
             if let Some((scopes, retained)) = self.scopes.as_mut().zip(retained.as_ref()) {
                 let scope = scopes.scope_of(mqtt_topic, retained.partition);
-                scopes.bytes.remove(Some(&scope), ENTRY_BYTES + mqtt_topic.len() + old.len());
+                scopes
+                    .bytes
+                    .remove(Some(&scope), ENTRY_BYTES + mqtt_topic.len() + old.len());
             }
             if let Some(expires_ms) = retained.and_then(|retained| retained.message.expires_ms) {
                 self.expiring.cancel(expires_ms, mqtt_topic.into());
@@ -105,7 +123,9 @@ impl RetainedStore {
             self.bytes += ENTRY_BYTES + mqtt_topic.len() + value.len();
             if let Some(scopes) = &mut self.scopes {
                 let scope = scopes.scope_of(mqtt_topic, retained.partition);
-                scopes.bytes.add(Some(&scope), ENTRY_BYTES + mqtt_topic.len() + value.len());
+                scopes
+                    .bytes
+                    .add(Some(&scope), ENTRY_BYTES + mqtt_topic.len() + value.len());
             }
             self.by_name.insert(mqtt_topic.into(), value.into());
         }
@@ -136,7 +156,8 @@ impl RetainedStore {
         // The allowance is a fraction of the free space below half of the limit. So a store that is half full grants none, and each message needs a reservation.
         let used = 2 * (self.bytes + added_bytes) + self.reservations.bytes();
         let allowance = bytes_max.saturating_sub(used) / 2 / ALLOWANCE_DIVISOR;
-        self.reservations.add(mqtt_topic, added_bytes, allowance, now_ms);
+        self.reservations
+            .add(mqtt_topic, added_bytes, allowance, now_ms);
         Some(allowance)
     }
 
@@ -179,11 +200,16 @@ impl RetainedStore {
             for (mqtt_topic, value) in &self.by_name {
                 // Only the first field of the encoded message is decoded, which is its partition.
                 let scope = decode(value).map(|partition| scopes.scope_of(mqtt_topic, partition));
-                scopes.bytes.add(scope.as_deref(), ENTRY_BYTES + mqtt_topic.len() + value.len());
+                scopes.bytes.add(
+                    scope.as_deref(),
+                    ENTRY_BYTES + mqtt_topic.len() + value.len(),
+                );
             }
             scopes
         });
-        scopes.bytes.usage_of(&scopes.scope_of(mqtt_topic, partition))
+        scopes
+            .bytes
+            .usage_of(&scopes.scope_of(mqtt_topic, partition))
     }
 
     /// Retains `incoming` under its MQTT topic, or deletes that topic's message if the payload is empty. It ignores `incoming` if a later one is known.
@@ -198,7 +224,10 @@ impl RetainedStore {
         changes: &mut Changes,
     ) -> bool {
         let mqtt_topic = &*incoming.message.name;
-        if self.deletions.supersedes_or_record(incoming, now_ms, changes) {
+        if self
+            .deletions
+            .supersedes_or_record(incoming, now_ms, changes)
+        {
             return true;
         }
 
@@ -218,10 +247,18 @@ impl RetainedStore {
         let value = (!incoming.message.payload.is_empty()).then(|| encode_retained(incoming));
         let size = |value: &[u8]| ENTRY_BYTES + mqtt_topic.len() + value.len();
         let stored_bytes = stored.map(|value| size(value));
-        let added_bytes =
-            value.as_deref().map_or(0, size).saturating_sub(stored_bytes.unwrap_or(0));
+        let added_bytes = value
+            .as_deref()
+            .map_or(0, size)
+            .saturating_sub(stored_bytes.unwrap_or(0));
         let has_space = self.reservations.release(mqtt_topic)
-            || self.fits_limits(mqtt_topic, incoming.partition, added_bytes, bytes_max, accounts);
+            || self.fits_limits(
+                mqtt_topic,
+                incoming.partition,
+                added_bytes,
+                bytes_max,
+                accounts,
+            );
 
         let value = if has_space { value } else { None };
         if value.is_some() || stored_bytes.is_some() {
@@ -243,7 +280,10 @@ impl RetainedStore {
             Some((mqtt_topic.clone(), decode_retained(mqtt_topic, value)?))
         });
         for (mqtt_topic, retained) in Vec::from_iter(lost) {
-            let value = encode_retained(&RetainedMessage { offset: -1, ..retained });
+            let value = encode_retained(&RetainedMessage {
+                offset: -1,
+                ..retained
+            });
             self.replay(&mqtt_topic, Some(&value));
             changes.put_encoded(RETAINED, &mqtt_topic, Some(value));
         }
@@ -285,10 +325,16 @@ impl RetainedStore {
                 bytes += value.len();
             }
             if messages.len() >= PAGE_MESSAGES || bytes >= PAGE_BYTES || examined >= PAGE_NAMES {
-                return Page { found: messages, resume: Some(mqtt_topic.to_string()) };
+                return Page {
+                    found: messages,
+                    resume: Some(mqtt_topic.to_string()),
+                };
             }
         }
-        Page { found: messages, resume: None }
+        Page {
+            found: messages,
+            resume: None,
+        }
     }
 
     /// Lists the next level below `prefix` in the tree of MQTT topics that have retained messages. A branch is either a longer prefix, or a topic with a preview of its message (`kept`).
@@ -309,7 +355,10 @@ impl RetainedStore {
             }
 
             if let Some((level, _)) = rest.split_once('/') {
-                branches.push(Branch { path: format!("{prefix}{level}/"), kept: None });
+                branches.push(Branch {
+                    path: format!("{prefix}{level}/"),
+                    kept: None,
+                });
                 // Skip all topics below this level: `0` is the character that follows `/` in ASCII.
                 start = Bound::Included(format!("{prefix}{level}0"));
                 continue;
@@ -317,12 +366,16 @@ impl RetainedStore {
 
             let preview = decode_retained(mqtt_topic, value).map(|mut preview| {
                 let size = preview.message.payload.len();
-                preview.message.payload =
-                    preview.message.payload[..size.min(PREVIEW_BYTES)].to_vec().into();
+                preview.message.payload = preview.message.payload[..size.min(PREVIEW_BYTES)]
+                    .to_vec()
+                    .into();
                 preview.message.properties = None;
                 (preview, size)
             });
-            branches.push(Branch { path: mqtt_topic.to_string(), kept: preview });
+            branches.push(Branch {
+                path: mqtt_topic.to_string(),
+                kept: preview,
+            });
             start = Bound::Excluded(mqtt_topic.to_string());
         }
         (branches, false)

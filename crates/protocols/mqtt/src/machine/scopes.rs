@@ -39,14 +39,24 @@ impl Scopes {
         let patterns = write_patterns(&policy);
         let mut by_filter = FilterTrie::<Vec<String>>::default();
         for pattern in &patterns {
-            let levels = pattern
-                .split('/')
-                .map(|level| if matches!(level, "%u" | "%c") { "+" } else { level });
+            let levels = pattern.split('/').map(|level| {
+                if matches!(level, "%u" | "%c") {
+                    "+"
+                } else {
+                    level
+                }
+            });
             let filter = Vec::from_iter(levels).join("/");
-            by_filter
-                .update(&filter, |patterns| patterns.get_or_insert_default().push(pattern.clone()));
+            by_filter.update(&filter, |patterns| {
+                patterns.get_or_insert_default().push(pattern.clone())
+            });
         }
-        Scopes { policy, patterns, by_filter, bytes: UsageByOwner::default() }
+        Scopes {
+            policy,
+            patterns,
+            by_filter,
+            bytes: UsageByOwner::default(),
+        }
     }
 
     /// Switches to a newer policy. Returns false if that one defines other scopes, so that the bytes have to be counted again.
@@ -60,12 +70,15 @@ impl Scopes {
         // A client chooses its id, so `%c` narrows nothing.
         let narrowness = |pattern: &&String| {
             let levels = || pattern.split('/');
-            let fixed_levels = levels().filter(|level| !matches!(*level, "+" | "#" | "%c")).count();
+            let fixed_levels = levels()
+                .filter(|level| !matches!(*level, "+" | "#" | "%c"))
+                .count();
             let non_user_levels = levels().filter(|level| *level != "%u").count();
             (fixed_levels, non_user_levels)
         };
         let mut matching = Vec::new();
-        self.by_filter.for_each_match(mqtt_topic, &mut |patterns| matching.extend(patterns));
+        self.by_filter
+            .for_each_match(mqtt_topic, &mut |patterns| matching.extend(patterns));
 
         let Some(pattern) = matching.into_iter().max_by_key(narrowness) else {
             // The leading `#` keeps this apart from all patterns, because no filter goes on after `#`.

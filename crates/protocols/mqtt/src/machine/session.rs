@@ -187,7 +187,9 @@ impl Peer {
     /// The name of its user.
     #[must_use]
     pub fn user(&self) -> &str {
-        self.principal.strip_prefix("User:").unwrap_or(&self.principal)
+        self.principal
+            .strip_prefix("User:")
+            .unwrap_or(&self.principal)
     }
 
     /// The version of its protocol.
@@ -227,7 +229,10 @@ impl Session {
     }
 
     pub(super) fn next_timer_ms(&self) -> Option<i64> {
-        self.expires_at_ms().into_iter().chain(self.will_due_ms()).min()
+        self.expires_at_ms()
+            .into_iter()
+            .chain(self.will_due_ms())
+            .min()
     }
 
     /// The subscriptions that can have messages waiting while the client is offline.

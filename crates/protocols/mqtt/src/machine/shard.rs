@@ -54,8 +54,12 @@ impl SessionShard {
 
     /// Applies a record of the shard's state log. The key is one byte for the kind of entry, followed by the entry's name. Unknown kinds come from a later release, and are skipped.
     pub fn replay(&mut self, key: &[u8], value: Option<&[u8]>) {
-        let Some((&kind, name)) = key.split_first() else { return };
-        let Ok(name) = str::from_utf8(name) else { return };
+        let Some((&kind, name)) = key.split_first() else {
+            return;
+        };
+        let Ok(name) = str::from_utf8(name) else {
+            return;
+        };
         match kind {
             SESSION => self.table.replay(name, value),
             PROGRESS => self.table.replay_progress(name, value),
@@ -73,8 +77,12 @@ impl SessionShard {
 
     /// Ends the replay.
     pub fn finish_replay(&mut self) {
-        self.replayed_work =
-            self.table.finish_replay().into_iter().chain(self.shares.pending_deletions()).collect();
+        self.replayed_work = self
+            .table
+            .finish_replay()
+            .into_iter()
+            .chain(self.shares.pending_deletions())
+            .collect();
     }
 
     /// Records that the true time may be later than the clock by `ms`. Sessions that lose their connection meanwhile last that much
@@ -91,7 +99,12 @@ impl SessionShard {
         limits: Limits,
         changes: &mut Changes,
     ) -> Reply {
-        let SessionShard { table, retained, shares, .. } = self;
+        let SessionShard {
+            table,
+            retained,
+            shares,
+            ..
+        } = self;
         match request {
             Request::WithEpochs(epochs, mut request) => {
                 if let Request::Save(_, save) | Request::Release(_, save, _) = &mut *request
@@ -116,11 +129,19 @@ impl SessionShard {
             }
             Request::Delete(client) => table.delete(&client, changes),
             Request::Describe(client) => table.describe(&client),
-            Request::List { prefix, after, count } => {
-                Reply::Listed(table.list(&prefix, &after, count))
-            }
+            Request::List {
+                prefix,
+                after,
+                count,
+            } => Reply::Listed(table.list(&prefix, &after, count)),
             Request::Join(membership, login, barrier) => shares
-                .join(&membership, login, barrier, table.index.scanned_ranges(), changes)
+                .join(
+                    &membership,
+                    login,
+                    barrier,
+                    table.index.scanned_ranges(),
+                    changes,
+                )
                 .map_or(Reply::Full, Reply::Joined),
             Request::Leave(membership) => {
                 shares.leave(&membership, changes);
@@ -129,12 +150,21 @@ impl SessionShard {
             Request::Starts(share) => shares
                 .generation(&share, table.index.scanned_ranges(), changes)
                 .map_or(Reply::Gone, Reply::Joined),
-            Request::Retained { filter, after, barrier } => {
+            Request::Retained {
+                filter,
+                after,
+                barrier,
+            } => {
                 let scanned = |partition| {
-                    table.index.scanned_ranges().get(partition).map(|scanned| scanned.end)
+                    table
+                        .index
+                        .scanned_ranges()
+                        .get(partition)
+                        .map(|scanned| scanned.end)
                 };
-                let is_past_barrier =
-                    barrier.iter().all(|(partition, offset)| scanned(partition) >= Some(*offset));
+                let is_past_barrier = barrier
+                    .iter()
+                    .all(|(partition, offset)| scanned(partition) >= Some(*offset));
                 if is_past_barrier {
                     Reply::Page(retained.page(&filter, &after))
                 } else {
@@ -145,9 +175,16 @@ impl SessionShard {
                 let (branches, has_more) = retained.branches(&prefix);
                 Reply::Branches(branches, has_more)
             }
-            Request::ReserveRetained { name, partition, bytes } => {
-                let accounts =
-                    table.owners.accounts.as_deref().filter(|_| limits.has_authentication);
+            Request::ReserveRetained {
+                name,
+                partition,
+                bytes,
+            } => {
+                let accounts = table
+                    .owners
+                    .accounts
+                    .as_deref()
+                    .filter(|_| limits.has_authentication);
                 let allowance_if_reserved = retained.reserve(
                     &name,
                     partition,
@@ -262,7 +299,11 @@ impl SessionShard {
     /// The next offset of a partition that the shard needs to see.
     #[must_use]
     pub fn next_scan_offset(&self, partition: PartitionId) -> Option<i64> {
-        self.table.index.scanned_ranges().get(&partition).map(|scanned| scanned.end)
+        self.table
+            .index
+            .scanned_ranges()
+            .get(&partition)
+            .map(|scanned| scanned.end)
     }
 
     /// Where the shard begins with a partition of a topic that it does not scan yet.
@@ -291,7 +332,9 @@ impl SessionShard {
             .into_iter()
             .map(|partition| (partition, self.count_unmapped_backlog(partition, changes)))
             .collect();
-        self.table.index.update_mappings(mapped, prefixes, now_ms, changes);
+        self.table
+            .index
+            .update_mappings(mapped, prefixes, now_ms, changes);
         dropped_counts
     }
 
@@ -303,8 +346,11 @@ impl SessionShard {
         changes: &mut Changes,
     ) -> u64 {
         let has_prefix_changed = self.table.index.has_prefix_changed(partition, Some(prefix));
-        let dropped_count =
-            if has_prefix_changed { self.count_unmapped_backlog(partition, changes) } else { 0 };
+        let dropped_count = if has_prefix_changed {
+            self.count_unmapped_backlog(partition, changes)
+        } else {
+            0
+        };
         self.table.index.set_prefix(partition, prefix);
         dropped_count
     }
@@ -313,11 +359,14 @@ impl SessionShard {
     /// counts them for the shared subscriptions.
     fn count_unmapped_backlog(&mut self, partition: PartitionId, changes: &mut Changes) -> u64 {
         let index = &self.table.index;
-        if let Some((prefix, scanned)) =
-            index.prefix(partition).zip(index.scanned_ranges().get(&partition))
+        if let Some((prefix, scanned)) = index
+            .prefix(partition)
+            .zip(index.scanned_ranges().get(&partition))
         {
             let count = |(id, start)| Work::CountUnmapped(id, partition, start..scanned.end);
-            changes.work.extend(self.shares.starts_under(prefix, partition).map(count));
+            changes
+                .work
+                .extend(self.shares.starts_under(prefix, partition).map(count));
         }
         self.table.count_offline_backlog(partition)
     }
@@ -367,28 +416,43 @@ impl SessionShard {
         limits: Limits,
         changes: &mut Changes,
     ) -> usize {
-        let Some(next_offset) =
-            self.next_scan_offset(partition).filter(|next| offsets.contains(next))
+        let Some(next_offset) = self
+            .next_scan_offset(partition)
+            .filter(|next| offsets.contains(next))
         else {
             return 0;
         };
 
         let records = &records[records.partition_point(|record| record.offset < next_offset)..];
-        self.table.index.index_records(partition, records, offsets.end);
-        let accounts =
-            if limits.has_authentication { self.table.owners.accounts.as_deref() } else { None };
+        self.table
+            .index
+            .index_records(partition, records, offsets.end);
+        let accounts = if limits.has_authentication {
+            self.table.owners.accounts.as_deref()
+        } else {
+            None
+        };
         let mut not_retained_count = 0;
         let mut has_future_record = false;
-        for &Retainable { ref retained, now_ms, .. } in records
+        for &Retainable {
+            ref retained,
+            now_ms,
+            ..
+        } in records
             .iter()
             .filter_map(|record| record.retainable.as_deref())
             .filter(|retainable| retainable.shard == shard_index)
         {
             // The later timestamp wins among retained messages. So lower one that is in the future, or it would outrank the messages that follow it.
-            let with_clamped_timestamp = (retained.timestamp > now_ms)
-                .then(|| RetainedMessage { timestamp: now_ms, ..retained.clone() });
+            let with_clamped_timestamp = (retained.timestamp > now_ms).then(|| RetainedMessage {
+                timestamp: now_ms,
+                ..retained.clone()
+            });
             let incoming = with_clamped_timestamp.as_ref().unwrap_or(retained);
-            if !self.retained.store(incoming, now_ms, limits.retained_bytes, accounts, changes) {
+            if !self
+                .retained
+                .store(incoming, now_ms, limits.retained_bytes, accounts, changes)
+            {
                 not_retained_count += 1;
             }
             has_future_record |= with_clamped_timestamp.is_some();

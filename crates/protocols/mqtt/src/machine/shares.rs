@@ -61,8 +61,11 @@ struct SharedSubscription {
 impl SharedSubscription {
     /// Whether another member of `principal` fits the total and the per-user limit. A member without authentication has no per-user limit.
     fn can_add_member(&self, principal: Option<&str>) -> bool {
-        let members_of_user =
-            || principal.and_then(|principal| self.users.get(principal)).map_or(0, BTreeSet::len);
+        let members_of_user = || {
+            principal
+                .and_then(|principal| self.users.get(principal))
+                .map_or(0, BTreeSet::len)
+        };
         broker::access::share::fits_user_limit(
             (self.members.len(), MEMBERS_MAX),
             1,
@@ -103,19 +106,26 @@ impl SharedSubscriptions {
     pub(super) fn replay_retired(&mut self, name: &str, value: Option<&[u8]>) {
         if let Ok(id) = name.parse() {
             self.retired.remove(&id);
-            self.retired.extend(value.and_then(decode).map(|starts| (id, starts)));
+            self.retired
+                .extend(value.and_then(decode).map(|starts| (id, starts)));
         }
     }
 
     pub(super) fn replay_member(&mut self, name: &str, value: Option<&[u8]>) {
         if let Ok(member) = name.parse() {
             self.connections.remove(&member);
-            self.connections.extend(value.and_then(decode).map(|connection| (member, connection)));
+            self.connections.extend(
+                value
+                    .and_then(decode)
+                    .map(|connection| (member, connection)),
+            );
         }
     }
 
     pub(super) fn pending_deletions(&self) -> impl Iterator<Item = Work> {
-        self.retired.iter().map(|(id, starts)| Work::DeleteShareQueues(*id, starts.clone()))
+        self.retired
+            .iter()
+            .map(|(id, starts)| Work::DeleteShareQueues(*id, starts.clone()))
     }
 
     /// Adds a member to a shared subscription. Returns the subscription's id and start offsets, or `None` if a limit is reached.
@@ -129,9 +139,13 @@ impl SharedSubscriptions {
         scanned: &ScannedOffsets,
         changes: &mut Changes,
     ) -> Option<Generation> {
-        let Membership { share: name, member } = membership;
-        let (principal, connection) =
-            login.map(|login| (login.principal, login.connection)).unzip();
+        let Membership {
+            share: name,
+            member,
+        } = membership;
+        let (principal, connection) = login
+            .map(|login| (login.principal, login.connection))
+            .unzip();
         let created_by_principal = || {
             self.by_name
                 .values()
@@ -152,7 +166,10 @@ impl SharedSubscriptions {
                 .map(|(id, offsets)| (*id, offsets.end))
                 .chain(start_offsets)
                 .collect();
-            let generation = Generation { id: *member, starts: starts.into_iter().collect() };
+            let generation = Generation {
+                id: *member,
+                starts: starts.into_iter().collect(),
+            };
             SharedSubscription {
                 generation,
                 founder: principal.clone(),
@@ -181,7 +198,9 @@ impl SharedSubscriptions {
     }
 
     pub(super) fn all(&self) -> impl Iterator<Item = (&Arc<str>, &Generation)> {
-        self.by_name.iter().map(|(name, share)| (name, &share.generation))
+        self.by_name
+            .iter()
+            .map(|(name, share)| (name, &share.generation))
     }
 
     /// Each member of a shared subscription, with its user if that is known.
@@ -193,7 +212,10 @@ impl SharedSubscriptions {
                 let connection = self.connections.get(member).cloned();
                 logins.insert(
                     *member,
-                    Some(MemberLogin { principal: principal.clone(), connection }),
+                    Some(MemberLogin {
+                        principal: principal.clone(),
+                        connection,
+                    }),
                 );
             }
         }
@@ -231,13 +253,18 @@ impl SharedSubscriptions {
         prefix: &str,
         partition: PartitionId,
     ) -> impl Iterator<Item = (u64, i64)> {
-        self.by_name.iter().filter_map(move |(name, SharedSubscription { generation, .. })| {
-            let (_, filter) = name.split_once('/')?;
-            if !names::overlaps_prefix(filter, prefix) {
-                return None;
-            }
-            Some((generation.id, partition_value(&generation.starts, partition)?))
-        })
+        self.by_name
+            .iter()
+            .filter_map(move |(name, SharedSubscription { generation, .. })| {
+                let (_, filter) = name.split_once('/')?;
+                if !names::overlaps_prefix(filter, prefix) {
+                    return None;
+                }
+                Some((
+                    generation.id,
+                    partition_value(&generation.starts, partition)?,
+                ))
+            })
     }
 
     /// Handles a log that was truncated at `end`: each shared subscription that starts beyond it moves back there, and the queue of its old start is deleted.
@@ -249,7 +276,9 @@ impl SharedSubscriptions {
                 .find(|(start_partition, offset)| *start_partition == partition && *offset > end)
             {
                 let old_start = std::mem::replace(start, (partition, end));
-                changes.work.push(Work::DeleteShareQueues(*id, vec![old_start]));
+                changes
+                    .work
+                    .push(Work::DeleteShareQueues(*id, vec![old_start]));
                 share.store(name, changes);
             }
         }
@@ -258,14 +287,19 @@ impl SharedSubscriptions {
     /// Removes a member. With the last one, the shared subscription ends, and its queues are scheduled for deletion.
     pub(super) fn leave(
         &mut self,
-        Membership { share: name, member }: &Membership,
+        Membership {
+            share: name,
+            member,
+        }: &Membership,
         changes: &mut Changes,
     ) {
         if self.connections.remove(member).is_some() {
             changes.delete(MEMBER, &member.to_string());
         }
 
-        let Some(share) = self.by_name.get_mut(name) else { return };
+        let Some(share) = self.by_name.get_mut(name) else {
+            return;
+        };
         share.users.retain(|_, members| {
             let was_last_of_user = members.remove(member) && members.is_empty();
             !was_last_of_user
@@ -279,7 +313,9 @@ impl SharedSubscriptions {
             changes.delete(SHARE, name);
             // Record the pending deletion, so that a new shard leader finishes it.
             changes.put(RETIRED, &id.to_string(), &starts);
-            changes.work.push(Work::DeleteShareQueues(id, starts.clone()));
+            changes
+                .work
+                .push(Work::DeleteShareQueues(id, starts.clone()));
             self.retired.insert(id, starts);
         }
     }
@@ -299,7 +335,10 @@ mod tests {
     fn one_user_leaves_room_for_the_members_of_others() {
         let members = BTreeSet::from_iter(0..8_999);
         let share = SharedSubscription {
-            generation: Generation { id: 0, starts: Vec::new() },
+            generation: Generation {
+                id: 0,
+                starts: Vec::new(),
+            },
             founder: None,
             users: [("greedy".into(), members.clone())].into(),
             members,
@@ -310,11 +349,23 @@ mod tests {
             ..SharedSubscriptions::default()
         };
         let mut joins = |member, user: Option<&str>| {
-            let membership = Membership { share: "g/a".into(), member };
-            let founder = user.map(|user| MemberLogin { principal: user.into(), connection: None });
+            let membership = Membership {
+                share: "g/a".into(),
+                member,
+            };
+            let founder = user.map(|user| MemberLogin {
+                principal: user.into(),
+                connection: None,
+            });
             let scanned = ScannedOffsets::new();
             shares
-                .join(&membership, founder, Vec::new(), &scanned, &mut Changes::default())
+                .join(
+                    &membership,
+                    founder,
+                    Vec::new(),
+                    &scanned,
+                    &mut Changes::default(),
+                )
                 .is_some()
         };
 

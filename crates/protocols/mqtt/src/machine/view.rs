@@ -40,14 +40,21 @@ impl<'a> SessionView<'a> {
     /// Its owner's principal and address, and its client id.
     #[must_use]
     pub fn owner(self) -> (&'a str, std::net::IpAddr, &'a str) {
-        (&self.session.peer.principal, self.session.peer.address, self.client)
+        (
+            &self.session.peer.principal,
+            self.session.peer.address,
+            self.client,
+        )
     }
 
     /// What waits for each subscription. A message that two of them match counts twice.
     pub fn pending_messages(self) -> impl Iterator<Item = PendingMessages> + 'a {
-        self.session.indexed_subscriptions().flat_map(move |subscription| {
-            self.index.pending_messages(subscription, &self.session.progress.cursors)
-        })
+        self.session
+            .indexed_subscriptions()
+            .flat_map(move |subscription| {
+                self.index
+                    .pending_messages(subscription, &self.session.progress.cursors)
+            })
     }
 
     /// The offset ranges of a partition that can have a message which the client has not acknowledged. These are the ranges after its cursor in which its filters have matched, and the offsets of its messages in flight.
@@ -77,22 +84,31 @@ impl<'a> SessionView<'a> {
 
     /// The filters for which messages can wait.
     pub fn filters(self) -> impl Iterator<Item = &'a str> {
-        self.session.indexed_subscriptions().map(|subscription| &*subscription.filter)
+        self.session
+            .indexed_subscriptions()
+            .map(|subscription| &*subscription.filter)
     }
 
     /// The partition and the offset of each message that was sent and is not acknowledged.
     pub fn sent(self) -> impl Iterator<Item = (PartitionId, i64)> + 'a {
-        self.session.progress.sent.iter().filter_map(|message| match message.source {
-            Source::Record(partition, offset) | Source::Retained(_, partition, offset) => {
-                Some((partition, offset))
-            }
-            Source::Arrived => None,
-        })
+        self.session
+            .progress
+            .sent
+            .iter()
+            .filter_map(|message| match message.source {
+                Source::Record(partition, offset) | Source::Retained(_, partition, offset) => {
+                    Some((partition, offset))
+                }
+                Source::Arrived => None,
+            })
     }
 
     /// All its filters, also those of shared subscriptions.
     pub fn all_filters(self) -> impl Iterator<Item = &'a str> {
-        self.session.subscriptions.iter().map(|subscription| &*subscription.filter)
+        self.session
+            .subscriptions
+            .iter()
+            .map(|subscription| &*subscription.filter)
     }
 
     /// Finds the unshared subscription with the highest QoS that matches the MQTT topic `mqtt_topic`, and the delivery state of the record at `offset` for it. Subscriptions that began before the record come first.

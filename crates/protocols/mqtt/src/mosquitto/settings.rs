@@ -27,8 +27,11 @@ impl Limits {
         match name {
             // Each listener has its own, and Walser has one for all.
             "max_connections" => {
-                self.connections =
-                    self.connections.into_iter().chain(number).reduce(u64::saturating_add);
+                self.connections = self
+                    .connections
+                    .into_iter()
+                    .chain(number)
+                    .reduce(u64::saturating_add);
             }
             "max_inflight_messages" => self.in_flight = number,
             "max_packet_size" => self.packet_bytes = number,
@@ -39,12 +42,16 @@ impl Limits {
     }
 
     fn requested_packet_bytes(&self) -> Option<u64> {
-        let of_payload = self.payload_bytes.map(|bytes| bytes.saturating_add(HEADER_BYTES));
+        let of_payload = self
+            .payload_bytes
+            .map(|bytes| bytes.saturating_add(HEADER_BYTES));
         self.packet_bytes.into_iter().chain(of_payload).min()
     }
 
     pub(super) fn packet_bytes(&self) -> Option<u32> {
-        clamp_to(self.requested_packet_bytes()?, &PACKET_BYTES).try_into().ok()
+        clamp_to(self.requested_packet_bytes()?, &PACKET_BYTES)
+            .try_into()
+            .ok()
     }
 
     /// The settings for these limits, each as `NAME=VALUE`. A value outside Walser's range is clamped, and gets a note.
@@ -53,12 +60,18 @@ impl Limits {
         for (name, requested, range) in [
             ("mqtt.max.connections", self.connections, CONNECTIONS),
             ("mqtt.max.inflight", self.in_flight, IN_FLIGHT),
-            ("mqtt.max.packet.bytes", self.requested_packet_bytes(), PACKET_BYTES),
+            (
+                "mqtt.max.packet.bytes",
+                self.requested_packet_bytes(),
+                PACKET_BYTES,
+            ),
         ] {
             let Some(requested) = requested else { continue };
             let value = clamp_to(requested, &range);
             if value != requested {
-                notes.push(format!("{name} cannot be {requested}, so it becomes {value}"));
+                notes.push(format!(
+                    "{name} cannot be {requested}, so it becomes {value}"
+                ));
             }
             settings.push(format!("{name}={value}"));
         }

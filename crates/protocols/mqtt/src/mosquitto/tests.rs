@@ -11,7 +11,9 @@ struct Rules<'a>(&'a str);
 impl Files for Rules<'_> {
     fn read(&mut self, path: &str) -> Result<String, String> {
         match path {
-            "users" => Ok(format!("# devices\r\nann:{HASH}\r\n*:{HASH}\r\nplain:secret")),
+            "users" => Ok(format!(
+                "# devices\r\nann:{HASH}\r\n*:{HASH}\r\nplain:secret"
+            )),
             "rules" => Ok(self.0.to_owned()),
             "more/a.conf" => Ok("listener 8883 ::1\ncertfile c.pem\ninclude_dir more".to_owned()),
             _ => Err("missing".to_owned()),
@@ -40,7 +42,10 @@ fn rules(config: &str, text: &str) -> Result<String, String> {
 #[test]
 fn a_rule_never_comes_out_wider() {
     for (text, expected) in [
-        ("user ann\r\ttopic read a b/#  \rtopic c", "read ann a b/#, read ann c, write ann c"),
+        (
+            "user ann\r\ttopic read a b/#  \rtopic c",
+            "read ann a b/#, read ann c, write ann c",
+        ),
         ("topic #\nuser *\ntopic #", ""),
         ("user ann\npattern write d/%c/%u", "write * d/%c/%u"),
         ("pattern read d/box-%u/%c", "read ann d/box-ann/%c"),
@@ -50,12 +55,21 @@ fn a_rule_never_comes_out_wider() {
         ),
         ("pattern d/box-%c", ""),
         ("user ann\ntopic read %u", ""),
-        ("pattern deny d/box-%c/key", "!read * d/+/key, !write * d/+/key"),
+        (
+            "pattern deny d/box-%c/key",
+            "!read * d/+/key, !write * d/+/key",
+        ),
     ] {
         assert_eq!(rules(BOTH, text).unwrap(), expected, "{text}");
     }
-    assert_eq!(rules("password_file users", "").unwrap(), "read ann #, write ann #");
-    assert_eq!(rules("password_file users\nplugin dynsec.so", "").unwrap(), "");
+    assert_eq!(
+        rules("password_file users", "").unwrap(),
+        "read ann #, write ann #"
+    );
+    assert_eq!(
+        rules("password_file users\nplugin dynsec.so", "").unwrap(),
+        ""
+    );
 }
 
 #[test]
@@ -76,8 +90,13 @@ fn what_could_hide_a_denial_is_an_error() {
 #[test]
 fn listeners_become_settings_and_notes_show_no_secret() {
     let config = "listener 1883\nmax_connections -1\nmax_packet_size 9000\ninclude_dir more\npassword_file users\npsk_hint secret";
-    let Translation { settings, notes, accounts, needs_login, .. } =
-        translate(config, &mut Rules("")).unwrap();
+    let Translation {
+        settings,
+        notes,
+        accounts,
+        needs_login,
+        ..
+    } = translate(config, &mut Rules("")).unwrap();
     assert!(needs_login);
     assert_eq!(
         settings,
@@ -93,8 +112,11 @@ fn listeners_become_settings_and_notes_show_no_secret() {
 
 #[test]
 fn the_default_listener_keeps_its_address() {
-    let settings = translate("bind_address 127.0.0.1\ncertfile c.pem\nport 8883", &mut Rules(""))
-        .unwrap()
-        .settings;
+    let settings = translate(
+        "bind_address 127.0.0.1\ncertfile c.pem\nport 8883",
+        &mut Rules(""),
+    )
+    .unwrap()
+    .settings;
     assert_eq!(settings, ["mqtt.listeners=127.0.0.1:8883"]);
 }

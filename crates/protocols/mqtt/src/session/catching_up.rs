@@ -32,7 +32,10 @@ const FETCH_WAIT: Duration = Duration::from_millis(100);
 
 async fn pause_after_failure<T>(outcome: Result<T>) -> Result<T> {
     if let Err(error) = &outcome {
-        tracing::debug!(error = error.message, "an MQTT session cannot read; trying again");
+        tracing::debug!(
+            error = error.message,
+            "an MQTT session cannot read; trying again"
+        );
         sleep(RETRY_BACKOFF).await;
     }
     outcome
@@ -50,7 +53,9 @@ async fn fetch_retained_page(
     let shard_client = &agent.fanout.shard_client;
     let mut memory_reservation = agent.new_delivery_reservation(filter);
     loop {
-        let mut page = shard_client.fetch_retained(filter, after, barrier.clone()).await?;
+        let mut page = shard_client
+            .fetch_retained(filter, after, barrier.clone())
+            .await?;
         if memory_reservation
             .try_attach_to(&mut page.found, |retained| &mut retained.message.payload)
         {
@@ -76,7 +81,10 @@ fn spawn_page_read(
 /// The first offset from `cursor` on that has to be read: the next one at which the backlog can have a match.
 fn next_candidate_offset(backlog: &Backlog, cursor: i64) -> i64 {
     let span = backlog.spans.iter().find(|span| span.end > cursor);
-    span.map_or(backlog.indexed_end, |span| span.start.min(backlog.indexed_end)).max(cursor)
+    span.map_or(backlog.indexed_end, |span| {
+        span.start.min(backlog.indexed_end)
+    })
+    .max(cursor)
 }
 
 /// Counts the offsets from `from` to the end of a read that have no record, as after compaction or retention.
@@ -86,7 +94,12 @@ fn count_missing_offsets(backlog: Option<&Backlog>, from: i64, response: &Respon
     let mut next = from;
     let mut count = 0;
     // Each gap runs from `next` to the offset of the next record.
-    for end in response.messages.iter().map(|stored| stored.offset).chain([response.offset]) {
+    for end in response
+        .messages
+        .iter()
+        .map(|stored| stored.offset)
+        .chain([response.offset])
+    {
         while let start = backlog.map_or(next, |backlog| next_candidate_offset(backlog, next))
             && start < end
         {
@@ -103,31 +116,45 @@ fn count_missing_offsets(backlog: Option<&Backlog>, from: i64, response: &Respon
 impl Session {
     /// A partition to read next, with its cursor.
     pub(crate) fn next_lagging_partition(&self) -> Option<(PartitionId, i64)> {
-        let epoch_checks =
-            self.catch_up.as_ref().map(|catch_up| &*catch_up.epoch_checks).unwrap_or_default();
-        self.inbox.next_lagging_partition(self.rotation, |partition| {
-            epoch_checks.iter().all(|check| check.partition != partition)
-        })
+        let epoch_checks = self
+            .catch_up
+            .as_ref()
+            .map(|catch_up| &*catch_up.epoch_checks)
+            .unwrap_or_default();
+        self.inbox
+            .next_lagging_partition(self.rotation, |partition| {
+                epoch_checks
+                    .iter()
+                    .all(|check| check.partition != partition)
+            })
     }
 
     /// Begins or finishes a catch-up read in a partition where the session lags behind the node's fetcher. A finished read becomes the chunk to deliver. It is pending also if no partition lags.
     pub(crate) fn poll_catch_up(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        let Some(running) = self.catch_up.as_mut().and_then(|catch_up| catch_up.read.as_mut())
+        let Some(running) = self
+            .catch_up
+            .as_mut()
+            .and_then(|catch_up| catch_up.read.as_mut())
         else {
             return self.begin_catch_up_read();
         };
         let outcome = ready!(running.response.poll_unpin(context));
-        let PartitionRead { partition, from, .. } = *running;
+        let PartitionRead {
+            partition, from, ..
+        } = *running;
         self.catch_up.get_or_insert_default().read = None;
 
-        if let (Ok(response), Some(mapped)) =
-            (outcome, mapping::find(self.shard_client().node(), partition))
-            && !self.agent.fanout.may_be_truncated(partition)
+        if let (Ok(response), Some(mapped)) = (
+            outcome,
+            mapping::find(self.shard_client().node(), partition),
+        ) && !self.agent.fanout.may_be_truncated(partition)
         {
             self.count_lost_records(&mapped, from, &response);
             if response.offset < from {
                 // The log was truncated, so the stored ranges in which the session's filters had matched are wrong.
-                self.catch_up.get_or_insert_default().forget_backlog(partition);
+                self.catch_up
+                    .get_or_insert_default()
+                    .forget_backlog(partition);
             }
             self.set_current_chunk(&mapped, &response);
         }
@@ -136,7 +163,10 @@ impl Session {
 
     /// Counts the records from `from` on that compaction or retention has removed before this read.
     fn count_lost_records(&self, mapped: &MappedPartition, from: i64, response: &Response) {
-        let backlog = self.catch_up.as_ref().and_then(|catch_up| catch_up.backlog_of(mapped.id));
+        let backlog = self
+            .catch_up
+            .as_ref()
+            .and_then(|catch_up| catch_up.backlog_of(mapped.id));
         let backlog = backlog.map(|backlog| &backlog.indexed);
         let config = self.agent.gateway().topic_config(mapped.id.topic_id());
 
@@ -159,7 +189,9 @@ impl Session {
 
     /// Starts a catch-up read of the next lagging partition, unless the session has caught up with the node's fetcher or no longer subscribes to the partition.
     fn begin_catch_up_read(&mut self) -> Poll<()> {
-        let Some((partition, cursor)) = self.next_lagging_partition() else { return Poll::Pending };
+        let Some((partition, cursor)) = self.next_lagging_partition() else {
+            return Poll::Pending;
+        };
         let fanout = self.agent.fanout.clone();
         let mapped = mapping::find(fanout.shard_client.node(), partition);
         if mapped.is_none() {
@@ -171,8 +203,9 @@ impl Session {
         let catch_up = self.catch_up.get_or_insert_default();
         let backlog = catch_up.backlog_of(partition);
         // Skip the offsets at which the session's filters are known not to have matched.
-        let from =
-            backlog.map_or(cursor, |backlog| next_candidate_offset(&backlog.indexed, cursor));
+        let from = backlog.map_or(cursor, |backlog| {
+            next_candidate_offset(&backlog.indexed, cursor)
+        });
         let reconnect_offset = backlog.map_or(0, |backlog| backlog.reconnect_offset);
 
         match mapped {
@@ -187,8 +220,10 @@ impl Session {
                         sleep(RETRY_BACKOFF).await;
                     }
                     let read = || async {
-                        let _read_permit =
-                            fanout.shard_client.acquire_catch_up_permit(mapped.id, from).await;
+                        let _read_permit = fanout
+                            .shard_client
+                            .acquire_catch_up_permit(mapped.id, from)
+                            .await;
                         fanout.shard_client.read(mapped.id, from, FETCH_WAIT).await
                     };
                     let outcome =
@@ -196,7 +231,11 @@ impl Session {
                             .await;
                     pause_after_failure(outcome).await
                 });
-                catch_up.read = Some(PartitionRead { partition, from, response });
+                catch_up.read = Some(PartitionRead {
+                    partition,
+                    from,
+                    response,
+                });
                 return Poll::Ready(());
             }
             None => self.inbox.remove_cursor(partition),
@@ -230,7 +269,11 @@ impl Session {
         let backlog = self.catch_up.get_or_insert_default().backlog_of(mapped.id);
         let reconnect_offset = backlog.map_or(0, |backlog| backlog.reconnect_offset);
         self.inbox.set_behind_cursor(mapped.id, response.offset);
-        self.current_chunk = Some(CurrentChunk { chunk: Arc::new(chunk), hits, reconnect_offset });
+        self.current_chunk = Some(CurrentChunk {
+            chunk: Arc::new(chunk),
+            hits,
+            reconnect_offset,
+        });
     }
 
     /// The next retained message that a new subscription has yet to receive, with the subscription key. `None` if there is none left.
@@ -238,9 +281,14 @@ impl Session {
         &mut self,
         context: &mut Context<'_>,
     ) -> Poll<Option<(u64, RetainedMessage)>> {
-        let Some(catch_up) = self.catch_up.as_deref_mut() else { return Poll::Ready(None) };
-        while let Some(RetainedCursor { subscription_key, pending, live_start_offsets: barrier }) =
-            catch_up.pending_retained.front_mut()
+        let Some(catch_up) = self.catch_up.as_deref_mut() else {
+            return Poll::Ready(None);
+        };
+        while let Some(RetainedCursor {
+            subscription_key,
+            pending,
+            live_start_offsets: barrier,
+        }) = catch_up.pending_retained.front_mut()
         {
             let Some(subscription) = find_subscription(&self.subscriptions, *subscription_key)
             else {
@@ -256,7 +304,10 @@ impl Session {
                     spawn_page_read(self.agent.clone(), pending.clone(), barrier.clone())
                 });
                 if let Ok(Page { found, resume, .. }) = ready!(next_page.poll_unpin(context)) {
-                    catch_up.page = Some(RetainedPage { messages: found.into(), resume });
+                    catch_up.page = Some(RetainedPage {
+                        messages: found.into(),
+                        resume,
+                    });
                 }
                 catch_up.next_page = None;
                 continue;
@@ -307,13 +358,17 @@ impl Session {
             let (partition, offset) = match source {
                 Source::Record(partition, offset) => (partition, offset),
                 Source::Retained(name, partition, offset) => {
-                    let retained =
-                        fetch_retained_page(&agent, &name, "", Vec::new()).await?.found.pop();
+                    let retained = fetch_retained_page(&agent, &name, "", Vec::new())
+                        .await?
+                        .found
+                        .pop();
                     // If another message has replaced it, its record may still exist.
                     if let Some(retained) = retained.filter(|retained| {
                         (retained.partition, retained.offset) == (partition, offset)
                     }) {
-                        return Ok(agent.may_read_retained(&retained).then_some(retained.message));
+                        return Ok(agent
+                            .may_read_retained(&retained)
+                            .then_some(retained.message));
                     }
                     (partition, offset)
                 }
@@ -330,7 +385,11 @@ impl Session {
 
             // Another record may have taken its offset.
             if let Some(epoch) = partition_value(&epoch_checks, partition)
-                && offset >= shard_client.end_offset_for_epoch(mapped.id, epoch).await?.end_offset
+                && offset
+                    >= shard_client
+                        .end_offset_for_epoch(mapped.id, epoch)
+                        .await?
+                        .end_offset
             {
                 return Ok(None);
             }
@@ -345,7 +404,10 @@ impl Session {
             // A new leader may not serve the record yet.
             gateway::Kind::Unavailable
                 .ensure(response.offset != offset, "the partition has a new leader")?;
-            let Some(stored) = response.messages.first().filter(|stored| stored.offset == offset)
+            let Some(stored) = response
+                .messages
+                .first()
+                .filter(|stored| stored.offset == offset)
             else {
                 Dropped::Overtaken.count();
                 return Ok(None);
@@ -363,7 +425,12 @@ impl Session {
 impl MqttAgent {
     /// Whether the client may read a retained message. The permissions on the topic that the message came from count.
     pub(crate) fn may_read_retained(&self, retained: &RetainedMessage) -> bool {
-        let RetainedMessage { partition, message, topic, .. } = retained;
+        let RetainedMessage {
+            partition,
+            message,
+            topic,
+            ..
+        } = retained;
         // An earlier release let clients write below `$SYS`.
         if crate::special::is_system_topic(&message.name) {
             return false;
@@ -375,7 +442,11 @@ impl MqttAgent {
         let image = self.gateway().image();
         let config = self.gateway().config();
         // Release 4a70d7a has stored only the id of the topic.
-        let by_id = || image.topic_by_id(partition.topic_id()).map(|topic| &topic.name);
+        let by_id = || {
+            image
+                .topic_by_id(partition.topic_id())
+                .map(|topic| &topic.name)
+        };
         let topic = topic.as_ref().or_else(by_id);
         let topic = topic.unwrap_or(&config.mqtt.rule_for(&message.name).topic);
         self.is_authorized(Action::Read, &message.name, topic)

@@ -48,7 +48,11 @@ pub enum Origin {
 
 impl Delivery {
     fn new(message: Arc<Message>, origin: Origin) -> Delivery {
-        Delivery { message, copies: SmallVec::new(), origin }
+        Delivery {
+            message,
+            copies: SmallVec::new(),
+            origin,
+        }
     }
 
     /// Adds the copy for a matching subscription. It keeps the RETAIN flag only with Retain As Published.
@@ -75,7 +79,12 @@ impl CurrentChunk {
     ///
     /// The hits of all subscriptions are merged in descending order, so that the next one can be popped. Those before the entry's start offset are dropped, because the session has had them.
     fn of(entry: InboxEntry) -> CurrentChunk {
-        let InboxEntry { chunk, first_hits: first, other_hits: others, start_offset: from } = entry;
+        let InboxEntry {
+            chunk,
+            first_hits: first,
+            other_hits: others,
+            start_offset: from,
+        } = entry;
         let mut hits: Vec<_> = others
             .iter()
             .chain([&first])
@@ -96,7 +105,11 @@ impl CurrentChunk {
         };
         while hits.pop_if(|hit| is_early(hit)).is_some() {}
         // These records come from the node's fetcher, so none counts as published while the client was offline.
-        CurrentChunk { chunk, hits, reconnect_offset: 0 }
+        CurrentChunk {
+            chunk,
+            hits,
+            reconnect_offset: 0,
+        }
     }
 }
 
@@ -115,8 +128,9 @@ impl Session {
                 if self.agent.gateway().guard().has_quotas() {
                     let bytes = delivery.message.name.len() + delivery.message.payload.len();
                     let copies = delivery.copies.len().min(copies_max);
-                    self.throttle =
-                        self.agent.charge_quota_and_get_pause(QuotaKind::Fetch, bytes * copies);
+                    self.throttle = self
+                        .agent
+                        .charge_quota_and_get_pause(QuotaKind::Fetch, bytes * copies);
                 }
                 return Poll::Ready(delivery);
             }
@@ -140,12 +154,20 @@ impl Session {
     #[must_use]
     pub fn is_delivery_paused(&self) -> bool {
         self.throttle.is_some()
-            || self.catch_up.as_ref().is_some_and(|catch_up| catch_up.next_page.is_some())
+            || self
+                .catch_up
+                .as_ref()
+                .is_some_and(|catch_up| catch_up.next_page.is_some())
     }
 
     /// Frees the fetched records that the session buffers while its delivery is paused. They are read from the log again later. The session may be waiting for that very memory.
     pub fn release_buffers(&mut self) {
-        self.inbox.stall(self.current_chunk.take().as_ref().and_then(CurrentChunk::cursor));
+        self.inbox.stall(
+            self.current_chunk
+                .take()
+                .as_ref()
+                .and_then(CurrentChunk::cursor),
+        );
         if let Some(catch_up) = &mut self.catch_up {
             catch_up.read = None;
             // A page of retained messages is dropped only while the quota throttles the client.
@@ -198,10 +220,17 @@ impl Session {
         });
 
         // A partition may have fallen behind since it was looked at.
-        let is_reading = self.catch_up.as_ref().is_some_and(|catch_up| catch_up.read.is_some());
+        let is_reading = self
+            .catch_up
+            .as_ref()
+            .is_some_and(|catch_up| catch_up.read.is_some());
         let has_work = self.inbox.has_pending_or_park()
             || (!is_reading && self.next_lagging_partition().is_some());
-        if has_work { Poll::Ready(None) } else { Poll::Pending }
+        if has_work {
+            Poll::Ready(None)
+        } else {
+            Poll::Pending
+        }
     }
 
     /// The delivery of a `$SYS` statistic to the subscription with `subscription_key`. `None` if that is gone.
@@ -272,8 +301,11 @@ impl Session {
             .retain(|range| range.partition != partition || offset < range.end);
         let mut delivery =
             Delivery::new(message, Origin::Unshared(Source::Record(partition, offset)));
-        while let Some(Hit { subscription_key, .. }) =
-            current.hits.pop_if(|hit| hit.message_index == message_index)
+        while let Some(Hit {
+            subscription_key, ..
+        }) = current
+            .hits
+            .pop_if(|hit| hit.message_index == message_index)
         {
             if let Some(subscription) = self.subscription(subscription_key)
                 && partition_value(&subscription.since, partition)

@@ -8,12 +8,18 @@ const LINEAR_SEARCH_MAX: usize = 64;
 
 /// About what a subscription adds to a save.
 pub(super) fn size_of(subscription: &Subscription) -> usize {
-    let share = subscription.membership.as_ref().map_or(0, |membership| membership.share.len());
+    let share = subscription
+        .membership
+        .as_ref()
+        .map_or(0, |membership| membership.share.len());
     subscription.filter.len() + share + size_of_val(&*subscription.since)
 }
 
 fn total_size(subscriptions: &[KeyedSubscription]) -> usize {
-    subscriptions.iter().map(|entry| size_of(&entry.subscription)).sum()
+    subscriptions
+        .iter()
+        .map(|entry| size_of(&entry.subscription))
+        .sum()
 }
 
 impl SubscriptionIndex {
@@ -24,9 +30,10 @@ impl SubscriptionIndex {
 
 impl Session {
     pub(super) fn subscribed_bytes(&self) -> usize {
-        self.subscription_index
-            .as_ref()
-            .map_or_else(|| total_size(&self.subscriptions), |directory| directory.bytes)
+        self.subscription_index.as_ref().map_or_else(
+            || total_size(&self.subscriptions),
+            |directory| directory.bytes,
+        )
     }
 
     /// The position of the subscription with the same filter and group. A large session builds a hash index on first use.
@@ -34,12 +41,17 @@ impl Session {
         fn key(subscription: &Subscription) -> (&str, Option<&str>) {
             (
                 &subscription.filter,
-                subscription.membership.as_ref().map(|membership| &*membership.share),
+                subscription
+                    .membership
+                    .as_ref()
+                    .map(|membership| &*membership.share),
             )
         }
         let subscriptions = &self.subscriptions;
         if subscriptions.len() <= LINEAR_SEARCH_MAX {
-            return subscriptions.iter().position(|entry| key(&entry.subscription) == key(target));
+            return subscriptions
+                .iter()
+                .position(|entry| key(&entry.subscription) == key(target));
         }
 
         let build_index = || {
@@ -62,22 +74,36 @@ impl Session {
     /// Appends a subscription to the session, and to its hash index if it has one.
     pub(super) fn add_subscription(&mut self, subscription_key: u64, subscription: Subscription) {
         if let Some(index) = &mut self.subscription_index {
-            index.subscription_keys.insert(subscription.text(), subscription_key);
+            index
+                .subscription_keys
+                .insert(subscription.text(), subscription_key);
             index.bytes += size_of(&subscription);
         } else {
             // Most sessions stay small, so allocate no spare capacity.
             self.subscriptions.reserve_exact(1);
         }
-        self.subscriptions.push(KeyedSubscription { subscription_key, subscription });
+        self.subscriptions.push(KeyedSubscription {
+            subscription_key,
+            subscription,
+        });
     }
 
     pub(super) fn remove_subscription(&mut self, index: usize) -> KeyedSubscription {
-        let KeyedSubscription { subscription_key, subscription } = self.subscriptions.remove(index);
+        let KeyedSubscription {
+            subscription_key,
+            subscription,
+        } = self.subscriptions.remove(index);
         if let Some(subscription_index) = &mut self.subscription_index {
-            subscription_index.subscription_keys.remove(&subscription.text());
-            subscription_index.bytes =
-                subscription_index.bytes.saturating_sub(size_of(&subscription));
+            subscription_index
+                .subscription_keys
+                .remove(&subscription.text());
+            subscription_index.bytes = subscription_index
+                .bytes
+                .saturating_sub(size_of(&subscription));
         }
-        KeyedSubscription { subscription_key, subscription }
+        KeyedSubscription {
+            subscription_key,
+            subscription,
+        }
     }
 }

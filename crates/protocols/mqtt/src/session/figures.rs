@@ -19,7 +19,9 @@ const PERIOD: Duration = Duration::from_secs(10);
 fn collect_sys_messages(agent: &MqttAgent) -> Vec<Message> {
     let shard_client = &agent.fanout.shard_client;
     let mut shards = Vec::new();
-    shard_client.drivers.for_each_machine(|shard: &SessionShard| shards.push(shard.stats()));
+    shard_client
+        .drivers
+        .for_each_machine(|shard: &SessionShard| shards.push(shard.stats()));
     let stats: ShardStats = shards.into_iter().sum();
     let [received, sent] = agent.gateway().connections().traffic_of("mqtt");
     let connected = CONNECTIONS.load(Relaxed) as u64;
@@ -40,17 +42,26 @@ fn collect_sys_messages(agent: &MqttAgent) -> Vec<Message> {
     ];
 
     let texts = [
-        ("version", concat!("walser version ", env!("CARGO_PKG_VERSION")).to_owned()),
+        (
+            "version",
+            concat!("walser version ", env!("CARGO_PKG_VERSION")).to_owned(),
+        ),
         (
             "uptime",
             format!(
                 "{} seconds",
-                shard_client.router.now().saturating_sub(agent.fanout.started_at).as_secs()
+                shard_client
+                    .router
+                    .now()
+                    .saturating_sub(agent.fanout.started_at)
+                    .as_secs()
             ),
         ),
     ];
 
-    let values = texts.into_iter().chain(counts.map(|(name, count)| (name, count.to_string())));
+    let values = texts
+        .into_iter()
+        .chain(counts.map(|(name, count)| (name, count.to_string())));
     values
         .rev()
         .map(|(name, text)| Message {
@@ -65,8 +76,11 @@ impl Session {
     /// Starts to send the broker's statistics to a new subscription, if it is below `$SYS` and not shared.
     pub(super) fn start_sys_stats(&mut self, subscription_key: u64, subscription: &Subscription) {
         if subscription.filter.starts_with("$SYS/") && subscription.membership.is_none() {
-            let mut subscription_keys =
-                self.sys_stats.take().map(|stats| stats.subscription_keys).unwrap_or_default();
+            let mut subscription_keys = self
+                .sys_stats
+                .take()
+                .map(|stats| stats.subscription_keys)
+                .unwrap_or_default();
             subscription_keys.retain(|other_subscription_key| {
                 *other_subscription_key != subscription_key
                     && self.subscription(*other_subscription_key).is_some()
@@ -84,8 +98,12 @@ impl Session {
 
     /// The next `$SYS` statistic that the client subscribes to and may read, with the key of its subscription. New values are collected once per `PERIOD`.
     pub(super) fn poll_sys_stat(&mut self, context: &mut Context<'_>) -> Poll<(u64, Message)> {
-        let Some(SysStatistics { timer, unsent, subscription_keys, is_first }) =
-            self.sys_stats.as_deref_mut()
+        let Some(SysStatistics {
+            timer,
+            unsent,
+            subscription_keys,
+            is_first,
+        }) = self.sys_stats.as_deref_mut()
         else {
             return Poll::Pending;
         };

@@ -79,7 +79,10 @@ struct PayloadForm {
 impl PayloadForm {
     fn of(message: &Message) -> PayloadForm {
         let schema = SchemaId::split_prefix(&message.payload).map(|(schema_id, _)| schema_id);
-        PayloadForm { is_empty: message.payload.is_empty(), schema }
+        PayloadForm {
+            is_empty: message.payload.is_empty(),
+            schema,
+        }
     }
 }
 
@@ -113,7 +116,12 @@ impl RecordBatcher<'_> {
         message: &Message,
         packet_id: Option<u16>,
     ) -> Result<Option<BatchIndexes>> {
-        let RecordBatcher { config, image, publisher, batches } = self;
+        let RecordBatcher {
+            config,
+            image,
+            publisher,
+            batches,
+        } = self;
         let (delay_seconds, mqtt_topic) = split_delay(&message.name)?;
         let author =
             (delay_seconds > 0 && !batches.shard_client.guard.is_auth_disabled()).then(|| {
@@ -124,11 +132,16 @@ impl RecordBatcher<'_> {
                 RecordAuthor::new(
                     *publisher,
                     user,
-                    Destination::Mqtt { client: batches.client_id, name: mqtt_topic },
+                    Destination::Mqtt {
+                        client: batches.client_id,
+                        name: mqtt_topic,
+                    },
                 )
                 .encode()
             });
-        let author_bytes = author.as_ref().map_or(0, |author| AUTHOR_HEADER.len() + author.len());
+        let author_bytes = author
+            .as_ref()
+            .map_or(0, |author| AUTHOR_HEADER.len() + author.len());
         let size = record::size_of(message) + batches.client_id.len() + author_bytes;
         let topic_mapping = config.mqtt.rule_for(mqtt_topic);
         let amqp_routing_key = config.mqtt.routing_key_of(mqtt_topic);
@@ -143,10 +156,15 @@ impl RecordBatcher<'_> {
 
         // Leave out a queue on a mapped topic, which would give MQTT's subscribers the copy too.
         let is_unmapped = |topic: &&Arc<TopicImage>| {
-            config.mqtt.mapping_rules().all(|mapping| mapping.topic != topic.name)
+            config
+                .mqtt
+                .mapping_rules()
+                .all(|mapping| mapping.topic != topic.name)
         };
         let queues = Vec::from_iter(
-            queues.filter_map(|queue| image.topic_by_id(queue.topic)).filter(is_unmapped),
+            queues
+                .filter_map(|queue| image.topic_by_id(queue.topic))
+                .filter(is_unmapped),
         );
         Kind::TooLarge.ensure(
             size * queues.len() <= COPIES_BYTES_MAX,
@@ -169,8 +187,11 @@ impl RecordBatcher<'_> {
 
         let key = record::key_of(topic_mapping, mqtt_topic);
         let routing_key = amqp_routing_key.as_deref().unwrap_or_default().as_bytes();
-        let timing =
-            if delay_seconds > 0 { DeliveryTiming::Delayed } else { DeliveryTiming::Immediate };
+        let timing = if delay_seconds > 0 {
+            DeliveryTiming::Delayed
+        } else {
+            DeliveryTiming::Immediate
+        };
         let Some(primary) = batches.select_batch(topic, key, message, size, timing) else {
             return Ok(None);
         };
@@ -178,9 +199,16 @@ impl RecordBatcher<'_> {
         let copies = queues.into_iter().map(|queue| {
             batches.select_batch(queue, routing_key, message, size, DeliveryTiming::Immediate)
         });
-        let Some(copies) = copies.collect::<Option<Box<[usize]>>>() else { return Ok(None) };
+        let Some(copies) = copies.collect::<Option<Box<[usize]>>>() else {
+            return Ok(None);
+        };
         for index in &copies {
-            batches.push(*index, routing_key, message, &[(EXCHANGE_HEADER, SHARED_EXCHANGE)]);
+            batches.push(
+                *index,
+                routing_key,
+                message,
+                &[(EXCHANGE_HEADER, SHARED_EXCHANGE)],
+            );
         }
 
         if delay_seconds == 0 {
@@ -205,7 +233,12 @@ impl RecordBatcher<'_> {
     ///
     /// `outbox` is set for QoS 2 messages that are saved with their session, and may be appended again after a failover. It has the session, and how many such sets the session has had. The producer id and epoch are derived from both, so that the partition discards the duplicates.
     pub fn finish(self, outbox: Option<(&Session, u64)>) -> Result<Vec<PackedBatch>> {
-        let finish = |OpenBatch { partition, mut batch, packet_ids: ids, .. }| {
+        let finish = |OpenBatch {
+                          partition,
+                          mut batch,
+                          packet_ids: ids,
+                          ..
+                      }| {
             if let Some((session, outbox_number)) = outbox {
                 // The number is the producer epoch, and its overflow goes into the producer id. After an unclean recovery, the session repeats numbers, so it needs another id too. `for_gateway` discards the lowest three bits.
                 let id_offset = ((outbox_number / PRODUCER_EPOCH_COUNT) << 32)
@@ -214,7 +247,11 @@ impl RecordBatcher<'_> {
                     ProducerId::for_gateway(session.first_holder_token.wrapping_add(id_offset));
                 batch = batch.producer(
                     id,
-                    ProducerEpoch((outbox_number % PRODUCER_EPOCH_COUNT).try_into().unwrap_or(0)),
+                    ProducerEpoch(
+                        (outbox_number % PRODUCER_EPOCH_COUNT)
+                            .try_into()
+                            .unwrap_or(0),
+                    ),
                     0,
                 );
             }
@@ -258,7 +295,9 @@ impl Batches<'_> {
 
         let open = &self.open[index];
         let is_compatible = open.timing == timing
-            && open.payload_form.is_none_or(|form| form == PayloadForm::of(message));
+            && open
+                .payload_form
+                .is_none_or(|form| form == PayloadForm::of(message));
         let fits = open.batch.is_empty()
             || (is_compatible && open.batch.size_estimate() + size <= open.bytes_max);
         fits.then_some(index)
@@ -330,8 +369,10 @@ impl Session {
     /// An empty batcher for the messages of this session's client.
     #[must_use]
     pub fn record_batcher(&self) -> RecordBatcher<'_> {
-        self.shard_client()
-            .record_batcher(self.agent.client_id(), self.agent.caller().principal_and_address())
+        self.shard_client().record_batcher(
+            self.agent.client_id(),
+            self.agent.caller().principal_and_address(),
+        )
     }
 
     /// Creates the Kafka topic that stores `mqtt_topic`, or enables delays on it.
@@ -424,14 +465,22 @@ impl ShardClient {
         )?;
 
         let mapping = config.mqtt.rule_for(mqtt_topic);
-        let topic_config =
-            self.replicas.topic(TopicRef::Name(&mapping.topic)).ok().map(|topic| topic.config());
+        let topic_config = self
+            .replicas
+            .topic(TopicRef::Name(&mapping.topic))
+            .ok()
+            .map(|topic| topic.config());
         // The mapping with the empty prefix names the default topic.
         let is_default_topic = mapping.prefix.is_empty()
-            && topic_config.as_ref().is_none_or(|config| !config.log.cleanup.compact);
+            && topic_config
+                .as_ref()
+                .is_none_or(|config| !config.log.cleanup.compact);
         Kind::Invalid.ensure(
             is_default_topic || topic_config.is_some_and(|config| config.delivery_delay),
-            format_args!("Delayed messages need delivery.delay=true on topic {}.", mapping.topic),
+            format_args!(
+                "Delayed messages need delivery.delay=true on topic {}.",
+                mapping.topic
+            ),
         )
     }
 
@@ -449,8 +498,10 @@ impl ShardClient {
         if delay_seconds > 0 && mapping.prefix.is_empty() {
             self.replicas.enable_delivery_delay(&topic.name).await?;
             self.wait_for_metadata_propagation().await;
-            Kind::Unavailable
-                .ensure(allows_delays(self, &topic), "The topic takes no delayed messages yet.")?;
+            Kind::Unavailable.ensure(
+                allows_delays(self, &topic),
+                "The topic takes no delayed messages yet.",
+            )?;
         }
         Ok(())
     }
@@ -461,7 +512,12 @@ impl ShardClient {
         packed: &PackedBatch,
         outcome: Result<()>,
     ) -> Result<()> {
-        let is_gone = || self.node().image().topic_by_id(packed.partition.topic_id()).is_none();
+        let is_gone = || {
+            self.node()
+                .image()
+                .topic_by_id(packed.partition.topic_id())
+                .is_none()
+        };
         match outcome {
             Err(_) if is_gone() && record::has_first_header(&packed.batch, EXCHANGE_HEADER) => {
                 Ok(())
@@ -471,7 +527,11 @@ impl ShardClient {
     }
 
     fn topic_for(&self, packed: &PackedBatch) -> Result<Arc<TopicImage>> {
-        let topic = self.node().image().topic_by_id(packed.partition.topic_id()).cloned();
+        let topic = self
+            .node()
+            .image()
+            .topic_by_id(packed.partition.topic_id())
+            .cloned();
         topic.ok_or_else(|| Kind::NoTopic.error("The topic was deleted."))
     }
 
@@ -479,7 +539,9 @@ impl ShardClient {
     ///
     /// `is_outbox` marks a batch of QoS 2 messages that is saved with its session. It keeps the session's producer id, so that it is deduplicated after a failover. Any other batch gets the node's producer id.
     async fn append(&self, flow: &WriteFlow, packed: &PackedBatch, is_outbox: bool) -> Result<()> {
-        let PackedBatch { partition, batch, .. } = packed;
+        let PackedBatch {
+            partition, batch, ..
+        } = packed;
         let topic = self.topic_for(packed)?;
         if is_outbox {
             flow.write((&topic.name, partition.number), |deadlines| {

@@ -53,8 +53,10 @@ impl Session {
             .iter()
             .any(|&(id, _)| is_epoch_current(id) && fanout.may_be_truncated(id))
         {
-            Kind::Unavailable
-                .ensure(!deadline.has_passed(), "a partition has just been recovered")?;
+            Kind::Unavailable.ensure(
+                !deadline.has_passed(),
+                "a partition has just been recovered",
+            )?;
             sleep(RETRY_BACKOFF).await;
         }
         self.inbox.discard_truncations(is_epoch_current);
@@ -64,8 +66,11 @@ impl Session {
     /// Starts a lookup of the end offset for each stored leader epoch of a resumed session whose records may have been truncated.
     pub(crate) fn check_epochs(&mut self, partitions: &[MappedPartition], stored_epochs: &Epochs) {
         for partition in partitions.iter().map(|mapped| mapped.id) {
-            let may_be_truncated =
-                |epoch: &i32| self.shard_client().latest_valid_epoch(partition, *epoch).is_none();
+            let may_be_truncated = |epoch: &i32| {
+                self.shard_client()
+                    .latest_valid_epoch(partition, *epoch)
+                    .is_none()
+            };
             // An earlier release stored offsets without their leader epoch.
             let legacy_epoch =
                 || mapping::legacy_offset_epoch(self.shard_client().node(), partition);
@@ -87,11 +92,14 @@ impl Session {
                 // The partition is no longer mapped to MQTT topics, so there is nothing to move back.
                 Ok(i64::MAX)
             });
-            self.catch_up.get_or_insert_default().epoch_checks.push(EpochCheck {
-                partition,
-                epoch,
-                end,
-            });
+            self.catch_up
+                .get_or_insert_default()
+                .epoch_checks
+                .push(EpochCheck {
+                    partition,
+                    epoch,
+                    end,
+                });
         }
     }
 
@@ -99,8 +107,10 @@ impl Session {
     ///
     /// Call this before reading the offsets. An epoch that is too old only repeats messages.
     pub(crate) fn leader_epochs(&self) -> Epochs {
-        let mut epochs: BTreeMap<_, _> =
-            self.agent.fanout.leader_epochs(|prefix| self.can_match_prefix(prefix));
+        let mut epochs: BTreeMap<_, _> = self
+            .agent
+            .fanout
+            .leader_epochs(|prefix| self.can_match_prefix(prefix));
         epochs.extend(
             self.catch_up
                 .iter()
@@ -115,7 +125,9 @@ impl Session {
         let mut ends = PartitionOffsets::new();
         if let Some(catch_up) = &mut self.catch_up {
             catch_up.epoch_checks.retain_mut(|check| {
-                let Poll::Ready(end) = check.end.poll_unpin(context) else { return true };
+                let Poll::Ready(end) = check.end.poll_unpin(context) else {
+                    return true;
+                };
                 if let Ok(end) = end {
                     ends.push((check.partition, end));
                 }
@@ -144,9 +156,15 @@ impl Session {
     /// These are its cursor, the starts of its subscriptions, and the offsets that separate retained from live messages. Records that were already read from the partition are dropped.
     fn rewind(&mut self, partition: PartitionId, end: i64) -> bool {
         self.truncations.push((partition, end));
-        self.pre_subscription_records.retain(|range| range.partition != partition);
-        let current = self.current_chunk.take_if(|current| current.chunk.partition == partition);
-        let unsent = current.as_ref().and_then(CurrentChunk::cursor).map(|(_, offset)| offset);
+        self.pre_subscription_records
+            .retain(|range| range.partition != partition);
+        let current = self
+            .current_chunk
+            .take_if(|current| current.chunk.partition == partition);
+        let unsent = current
+            .as_ref()
+            .and_then(CurrentChunk::cursor)
+            .map(|(_, offset)| offset);
 
         let mut has_moved = self.inbox.rewind(partition, end, unsent);
         for KeyedSubscription { subscription, .. } in &mut self.subscriptions {
@@ -157,7 +175,9 @@ impl Session {
         }
 
         if let Some(catch_up) = &mut self.catch_up {
-            catch_up.read.take_if(|response| response.partition == partition);
+            catch_up
+                .read
+                .take_if(|response| response.partition == partition);
             for pending in &mut catch_up.pending_retained {
                 if lower_offset(&mut pending.live_start_offsets, partition, end) {
                     catch_up.next_page = None;
@@ -169,9 +189,13 @@ impl Session {
 
     /// Handles a log truncation at `end` for a session that is catching up. The stored ranges in which its filters have matched are valid only below `end`, so it has to read every record from there on. Those records no longer count as published while the client was offline.
     fn truncate_backlog(&mut self, partition: PartitionId, end: i64) {
-        let Some(catch_up) = &mut self.catch_up else { return };
-        for backlog in
-            catch_up.backlog.iter_mut().filter(|backlog| backlog.indexed.partition == partition)
+        let Some(catch_up) = &mut self.catch_up else {
+            return;
+        };
+        for backlog in catch_up
+            .backlog
+            .iter_mut()
+            .filter(|backlog| backlog.indexed.partition == partition)
         {
             backlog.indexed.indexed_end = backlog.indexed.indexed_end.min(end);
             backlog.reconnect_offset = backlog.reconnect_offset.min(end);

@@ -72,10 +72,18 @@ impl Session {
 
         let mut outcomes = Vec::new();
         let mut granted = Vec::new();
-        for SubscriptionRequest { group, mut subscription, retain_handling } in requests {
+        for SubscriptionRequest {
+            group,
+            mut subscription,
+            retain_handling,
+        } in requests
+        {
             subscription.membership = group.map(|group| {
                 let share = format!("{group}/{}", subscription.filter).into();
-                Box::new(Membership { share, member: gateway.env().random.next_u64() })
+                Box::new(Membership {
+                    share,
+                    member: gateway.env().random.next_u64(),
+                })
             });
 
             let mapping = config.mqtt.rule_for(&subscription.filter);
@@ -92,7 +100,9 @@ impl Session {
             self.matching_partitions(granted.iter().map(|(subscription, _)| subscription));
         let (end_offsets, written_offsets) = tokio::try_join!(
             fanout.shard_client.end_offsets(&partitions),
-            fanout.shard_client.list_offsets(&partitions, Position::AfterWritten),
+            fanout
+                .shard_client
+                .list_offsets(&partitions, Position::AfterWritten),
         )?;
 
         for (mut subscription, retain_handling) in granted {
@@ -165,7 +175,8 @@ impl Session {
             && subscription.membership.is_none()
             && self.agent.has_any_mqtt_permission();
         if !is_filtered_on_delivery {
-            self.agent.authorize(Action::Read, &subscription.filter, &mapping.topic)?;
+            self.agent
+                .authorize(Action::Read, &subscription.filter, &mapping.topic)?;
         }
 
         broker::activity::record_subscription(&subscription.text());
@@ -250,14 +261,23 @@ impl Session {
     ) {
         let queue = &mut self.catch_up.get_or_insert_default().pending_retained;
         // A client can repeat a SUBSCRIBE. Searching the queue for a duplicate is slow, so it is searched only once it is long. A long filter takes more memory, so its limit is lower.
-        let unsearched_max = if filter.len() <= 256 { 2 * subscription_count } else { 0 };
+        let unsearched_max = if filter.len() <= 256 {
+            2 * subscription_count
+        } else {
+            0
+        };
         let is_short = queue.len() < unsearched_max.max(SMALL_SESSION_SUBSCRIPTIONS_MAX);
 
         if is_new
             || is_short
-            || queue.iter().all(|queued| queued.subscription_key != subscription_key)
+            || queue
+                .iter()
+                .all(|queued| queued.subscription_key != subscription_key)
         {
-            let pending = PendingRetained { filter: filter.into(), after: String::new() };
+            let pending = PendingRetained {
+                filter: filter.into(),
+                after: String::new(),
+            };
             queue.push_back(RetainedCursor {
                 subscription_key,
                 pending,
@@ -273,14 +293,23 @@ impl Session {
 
         // A large session is not written again for a subscription that stays as it is.
         let options = |subscription: &Subscription| {
-            (subscription.qos, subscription.skips_own, subscription.keeps_retain, subscription.id)
+            (
+                subscription.qos,
+                subscription.skips_own,
+                subscription.keeps_retain,
+                subscription.id,
+            )
         };
         if is_large && options(old) == options(&new) {
             return;
         }
 
         let since = std::mem::take(&mut old.since);
-        *old = Subscription { since, membership: old.membership.take(), ..new };
+        *old = Subscription {
+            since,
+            membership: old.membership.take(),
+            ..new
+        };
         self.has_unsaved_subscriptions = true;
     }
 
@@ -289,12 +318,20 @@ impl Session {
     pub async fn join_shares(&mut self) -> Result<Vec<Arc<str>>> {
         let fanout = self.agent.fanout.clone();
         let mut full_shares = Vec::new();
-        for KeyedSubscription { subscription_key, subscription } in self
+        for KeyedSubscription {
+            subscription_key,
+            subscription,
+        } in self
             .subscriptions
             .iter()
             .filter(|entry| entry.subscription_key >= self.first_unjoined_subscription_key)
         {
-            let Subscription { membership: Some(membership), filter, .. } = subscription else {
+            let Subscription {
+                membership: Some(membership),
+                filter,
+                ..
+            } = subscription
+            else {
                 continue;
             };
 
@@ -303,11 +340,19 @@ impl Session {
             });
             let login = self.agent.authenticated_caller().map(|caller| {
                 let client = Box::from(&**self.agent.client_id());
-                let connection = Some(LastConnection { address: caller.address(), client });
-                MemberLogin { principal: caller.principal().into(), connection }
+                let connection = Some(LastConnection {
+                    address: caller.address(),
+                    client,
+                });
+                MemberLogin {
+                    principal: caller.principal().into(),
+                    connection,
+                }
             });
-            let start_offsets =
-                fanout.shard_client.list_offsets(&partitions, Position::AfterWritten).await?;
+            let start_offsets = fanout
+                .shard_client
+                .list_offsets(&partitions, Position::AfterWritten)
+                .await?;
             let request = Request::Join((**membership).clone(), login, start_offsets);
 
             match fanout.shard_client.call(&membership.share, request).await? {
@@ -320,7 +365,9 @@ impl Session {
                         client: self.agent.client_id().clone(),
                         window: self.in_flight_max.into(),
                     };
-                    fanout.shares.join(&membership.share, filter, generation, subscriber);
+                    fanout
+                        .shares
+                        .join(&membership.share, filter, generation, subscriber);
                 }
                 Reply::Full => full_shares.push(membership.share.clone()),
                 _ => return Err(incomplete_response()),
@@ -329,12 +376,13 @@ impl Session {
 
         self.first_unjoined_subscription_key = fanout.next_subscription_key();
         if !full_shares.is_empty() {
-            self.subscriptions.retain(|KeyedSubscription { subscription, .. }| {
-                subscription
-                    .membership
-                    .as_ref()
-                    .is_none_or(|membership| !full_shares.contains(&membership.share))
-            });
+            self.subscriptions
+                .retain(|KeyedSubscription { subscription, .. }| {
+                    subscription
+                        .membership
+                        .as_ref()
+                        .is_none_or(|membership| !full_shares.contains(&membership.share))
+                });
             self.subscription_index = None;
             self.has_unsaved_subscriptions = true;
         }
@@ -345,13 +393,26 @@ impl Session {
     pub fn unsubscribe(&mut self, group: Option<&str>, filter: &str) -> bool {
         // The lookup compares only the group and the filter, so the member id does not matter.
         let membership = group.map(|group| {
-            Box::new(Membership { share: format!("{group}/{filter}").into(), member: 0 })
+            Box::new(Membership {
+                share: format!("{group}/{filter}").into(),
+                member: 0,
+            })
         });
-        let target = Subscription { filter: filter.into(), membership, ..Subscription::default() };
-        let Some(index) = self.position_of(&target) else { return false };
+        let target = Subscription {
+            filter: filter.into(),
+            membership,
+            ..Subscription::default()
+        };
+        let Some(index) = self.position_of(&target) else {
+            return false;
+        };
 
-        let KeyedSubscription { subscription_key, subscription } = self.remove_subscription(index);
-        self.pre_subscription_records.retain(|range| range.subscription_key != subscription_key);
+        let KeyedSubscription {
+            subscription_key,
+            subscription,
+        } = self.remove_subscription(index);
+        self.pre_subscription_records
+            .retain(|range| range.subscription_key != subscription_key);
         let fanout = &self.agent.fanout;
         match subscription.membership {
             Some(membership) => fanout.shares.leave(&membership.share, subscription_key),
@@ -367,23 +428,40 @@ impl Session {
     /// Returns `None`, and changes nothing, if the shard has not scanned one of them yet. The session then has to be claimed again.
     pub(crate) async fn resume(&mut self, resumed: Resumed) -> Result<Option<Progress>> {
         let fanout = self.agent.fanout.clone();
-        let Resumed { first_holder_token: birth, subscriptions, mut progress, mut backlog, .. } =
-            resumed;
+        let Resumed {
+            first_holder_token: birth,
+            subscriptions,
+            mut progress,
+            mut backlog,
+            ..
+        } = resumed;
 
         let partitions = self.matching_partitions(subscriptions.iter());
-        let end_offsets =
-            timeout(END_OFFSETS_TIMEOUT, fanout.shard_client.end_offsets(&partitions)).await;
+        let end_offsets = timeout(
+            END_OFFSETS_TIMEOUT,
+            fanout.shard_client.end_offsets(&partitions),
+        )
+        .await;
         let end_offsets = end_offsets.and_then(Result::ok).unwrap_or_default();
         self.await_fetchers(&progress.epochs).await?;
 
         // The partitions may have changed during the wait.
         let partitions = self.matching_partitions(subscriptions.iter());
-        let is_subscribed =
-            |id: PartitionId| partitions.binary_search_by_key(&id, |mapped| mapped.id).is_ok();
+        let is_subscribed = |id: PartitionId| {
+            partitions
+                .binary_search_by_key(&id, |mapped| mapped.id)
+                .is_ok()
+        };
         backlog.retain(|backlog| is_subscribed(backlog.partition));
-        let mut cursors: BTreeMap<_, _> =
-            progress.cursors.drain(..).filter(|(id, _)| is_subscribed(*id)).collect();
-        for Backlog { partition, first, .. } in &backlog {
+        let mut cursors: BTreeMap<_, _> = progress
+            .cursors
+            .drain(..)
+            .filter(|(id, _)| is_subscribed(*id))
+            .collect();
+        for Backlog {
+            partition, first, ..
+        } in &backlog
+        {
             let cursor = cursors.entry(*partition).or_insert(*first);
             *cursor = (*cursor).max(*first);
         }
@@ -416,7 +494,10 @@ impl Session {
         for indexed in backlog {
             let online_from =
                 partition_value(&end_offsets, indexed.partition).unwrap_or(indexed.indexed_end);
-            catch_up.backlog.push(PartitionBacklog { indexed, reconnect_offset: online_from });
+            catch_up.backlog.push(PartitionBacklog {
+                indexed,
+                reconnect_offset: online_from,
+            });
         }
 
         self.join_shares().await?;
@@ -430,7 +511,11 @@ impl Session {
             subscription,
         };
         let subscriptions: Vec<_> = stored.into_iter().map(with_key).collect();
-        for KeyedSubscription { subscription_key, subscription } in &subscriptions {
+        for KeyedSubscription {
+            subscription_key,
+            subscription,
+        } in &subscriptions
+        {
             self.start_sys_stats(*subscription_key, subscription);
         }
         self.subscriptions = subscriptions;
@@ -448,7 +533,8 @@ impl Session {
         }
 
         let subscription_keys = BTreeMap::from_iter(
-            self.filters().map(|(subscription_key, filter)| (filter, subscription_key)),
+            self.filters()
+                .map(|(subscription_key, filter)| (filter, subscription_key)),
         );
         let restore = |pending: PendingRetained| {
             let subscription_key = *subscription_keys.get(&*pending.filter)?;
@@ -458,7 +544,11 @@ impl Session {
                 .iter()
                 .map(|(&id, &cursor)| (id, partition_value(since, id).unwrap_or(0).max(cursor)))
                 .collect();
-            Some(RetainedCursor { subscription_key, pending, live_start_offsets: barrier })
+            Some(RetainedCursor {
+                subscription_key,
+                pending,
+                live_start_offsets: barrier,
+            })
         };
         stored.drain(..).filter_map(restore).collect()
     }

@@ -69,7 +69,8 @@ impl Actor {
     pub(crate) fn postpone_reminder(&mut self, reminder: Reminder, now_ms: i64, pause_ms: i64) {
         self.reminder_retries
             .retain(|(name, retry_at_ms)| *retry_at_ms > now_ms && *name != reminder.name);
-        self.reminder_retries.push((reminder.name, now_ms + pause_ms));
+        self.reminder_retries
+            .push((reminder.name, now_ms + pause_ms));
     }
 }
 
@@ -106,18 +107,28 @@ impl Work {
         activation: Activation,
         stored: Option<&StoredActor>,
     ) -> OwnedMessage {
-        let state = stored.and_then(|stored| stored.state.as_deref()).map(encode_state);
-        let header_block = activation.header_block(id).with_optional(headers::STATE, state);
+        let state = stored
+            .and_then(|stored| stored.state.as_deref())
+            .map(encode_state);
+        let header_block = activation
+            .header_block(id)
+            .with_optional(headers::STATE, state);
         let (header_block, payload) = match self {
-            Work::Call(QueuedCall { call: Call { principal, message, .. }, .. }) => (
+            Work::Call(QueuedCall {
+                call: Call {
+                    principal, message, ..
+                },
+                ..
+            }) => (
                 header_block
                     .with(headers::PRINCIPAL, &**principal)
                     .with_matching(&message.headers, headers::is_allowed),
                 message.payload.clone(),
             ),
-            Work::Reminder(reminder) => {
-                (header_block.with(headers::REMINDER, &reminder.name), bytes::Bytes::new())
-            }
+            Work::Reminder(reminder) => (
+                header_block.with(headers::REMINDER, &reminder.name),
+                bytes::Bytes::new(),
+            ),
         };
 
         OwnedMessage {
@@ -134,11 +145,20 @@ impl Activation {
     pub(crate) fn notice(self, id: &ActorId, event: &str) -> Effect {
         let subject = [ACTOR_NOTICE_PREFIX, event].concat();
         let headers = self.header_block(id).finish().into();
-        Effect::Notice(self.worker, OwnedMessage { subject, headers, ..OwnedMessage::default() })
+        Effect::Notice(
+            self.worker,
+            OwnedMessage {
+                subject,
+                headers,
+                ..OwnedMessage::default()
+            },
+        )
     }
 
     fn header_block(self, id: &ActorId) -> HeaderBlockBuilder {
         let block = HeaderBlockBuilder::default().with(headers::SERVICE, id.service());
-        block.with(headers::KEY, id.key()).with(headers::EPOCH, self.epoch.to_string())
+        block
+            .with(headers::KEY, id.key())
+            .with(headers::EPOCH, self.epoch.to_string())
     }
 }

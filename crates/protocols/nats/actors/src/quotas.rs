@@ -39,8 +39,9 @@ impl MemoryUsage {
     pub(crate) fn has_capacity(&self, owners: QuotaOwners<'_>, limit: usize) -> bool {
         let service_max = limit.saturating_sub(self.total()).saturating_mul(3);
         // Each byte that the service takes also lowers `service_max` by three, so it closes the gap by four.
-        let service_remaining =
-            service_max.saturating_sub(self.service_bytes(owners.service)).div_ceil(4);
+        let service_remaining = service_max
+            .saturating_sub(self.service_bytes(owners.service))
+            .div_ceil(4);
         self.by_user.has_capacity_for(
             quota_user(owners.principal),
             1, // Is there capacity for even one more byte?

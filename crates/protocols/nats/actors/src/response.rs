@@ -28,7 +28,9 @@ pub(crate) fn encode_state(state: &[u8]) -> String {
 
 /// Whether the headers of a worker's response change anything that only a durable actor has.
 pub(crate) fn needs_storage(response_headers: &[u8]) -> bool {
-    [SET_STATE, REMIND].iter().any(|name| headers::values(response_headers, name).next().is_some())
+    [SET_STATE, REMIND]
+        .iter()
+        .any(|name| headers::values(response_headers, name).next().is_some())
 }
 
 /// Applies the headers of a worker's response to the stored actor. `Walser-Set-State` replaces its state, and `Walser-Remind` sets reminders, which are stored timers that will call `subject`. In both, `-` deletes.
@@ -42,7 +44,9 @@ pub(crate) fn apply_response_headers(
         None => {}
         Some(b"-" | b"") => stored.state = None,
         Some(text) => {
-            let state = STANDARD.decode(text).or_else(|_| STANDARD_NO_PAD.decode(text));
+            let state = STANDARD
+                .decode(text)
+                .or_else(|_| STANDARD_NO_PAD.decode(text));
             let state = state
                 .map_err(|_| CallError::new(500, "The worker's Walser-Set-State is not base64."))?;
             ensure(
@@ -60,7 +64,9 @@ pub(crate) fn apply_response_headers(
             "The worker's Walser-Remind is not 'NAME MILLISECONDS' or 'NAME -', with a name of at most 64 bytes.",
         );
 
-        let item = str::from_utf8(item).ok().and_then(|text| text.trim().split_once(' '));
+        let item = str::from_utf8(item)
+            .ok()
+            .and_then(|text| text.trim().split_once(' '));
         let (name, delay) = item
             .filter(|(name, _)| name.len() <= REMINDER_NAME_BYTES_MAX)
             .ok_or(MALFORMED_REMINDER)?;

@@ -76,7 +76,9 @@ impl ActorShard {
 
     /// The stats of each service.
     pub fn stats(&self) -> impl Iterator<Item = (&str, ServiceStats)> {
-        self.stats.iter().map(|(service, stats)| (&**service, *stats))
+        self.stats
+            .iter()
+            .map(|(service, stats)| (&**service, *stats))
     }
 
     /// The state that an actor has stored.
@@ -87,7 +89,12 @@ impl ActorShard {
 
     /// The name and the time of each of its reminders.
     pub fn reminders_of(&self, id: &ActorId) -> impl Iterator<Item = (&str, i64)> {
-        let reminders = self.store.states.get(id).into_iter().flat_map(|stored| &stored.reminders);
+        let reminders = self
+            .store
+            .states
+            .get(id)
+            .into_iter()
+            .flat_map(|stored| &stored.reminders);
         reminders.map(|reminder| (&*reminder.name, reminder.due_ms))
     }
 
@@ -114,15 +121,16 @@ impl ActorShard {
         &'a self,
         service: &'a str,
     ) -> impl Iterator<Item = (&'a str, Peer, usize)> {
-        self.actors.iter().filter(move |(id, _)| id.service() == service).filter_map(
-            |(id, actor)| {
+        self.actors
+            .iter()
+            .filter(move |(id, _)| id.service() == service)
+            .filter_map(|(id, actor)| {
                 Some((
                     id.key(),
                     actor.activation?.worker,
                     actor.mailbox.len() + usize::from(actor.running.is_some()),
                 ))
-            },
-        )
+            })
     }
 
     /// In how many milliseconds [`ActorShard::tick`] has something to do: schedule the replayed reminders, fire an actor's timer, or expire a stored reply. `None` if nothing is ahead, or if the stored states are unreadable.
@@ -134,8 +142,12 @@ impl ActorShard {
 
         let delays = [
             (!self.has_scheduled_reminders).then_some(0),
-            self.timers.first().map(|(due_ms, _)| due_ms.saturating_sub(now_ms)),
-            self.store.next_expiry_ms().map(|expiry_ms| expiry_ms.saturating_sub(wall_ms)),
+            self.timers
+                .first()
+                .map(|(due_ms, _)| due_ms.saturating_sub(now_ms)),
+            self.store
+                .next_expiry_ms()
+                .map(|expiry_ms| expiry_ms.saturating_sub(wall_ms)),
         ];
         delays.into_iter().flatten().min()
     }
@@ -162,7 +174,11 @@ impl ActorShard {
 
         // A per-session actor ends with the connection of its caller.
         actor.session = (options.per == Per::Session).then_some(call.caller);
-        actor.mailbox.push_back(QueuedCall { call, queued_at_ms: turn.now_ms, attempts: 0 });
+        actor.mailbox.push_back(QueuedCall {
+            call,
+            queued_at_ms: turn.now_ms,
+            attempts: 0,
+        });
         self.advance_actor(id, actor, turn);
     }
 
@@ -180,8 +196,14 @@ impl ActorShard {
         else {
             return;
         };
-        let is_durable = actor.activation.is_some_and(|activation| activation.is_durable);
-        let dispatch = if is_durable { Dispatch::AfterCommit } else { Dispatch::Immediate };
+        let is_durable = actor
+            .activation
+            .is_some_and(|activation| activation.is_durable);
+        let dispatch = if is_durable {
+            Dispatch::AfterCommit
+        } else {
+            Dispatch::Immediate
+        };
         let reply = Reply {
             at_ms: turn.wall_ms,
             headers: headers::sanitize_reply(response.headers).into(),
@@ -223,8 +245,10 @@ impl ActorShard {
                     .get(&id)
                     .is_some_and(|stored| has_failed && stored.reminders.contains(&reminder))
                 {
-                    let pause_ms =
-                        turn.wall_ms.saturating_sub(reminder.due_ms).clamp(RETRY_MS, RETRY_MS_MAX);
+                    let pause_ms = turn
+                        .wall_ms
+                        .saturating_sub(reminder.due_ms)
+                        .clamp(RETRY_MS, RETRY_MS_MAX);
                     actor.postpone_reminder(reminder, turn.now_ms, pause_ms);
                 }
             }
@@ -237,7 +261,9 @@ impl ActorShard {
         }
 
         actor.idle_deadline_ms = turn.now_ms.saturating_add_unsigned(
-            turn.registry.service_options(id.service()).map_or(0, |options| options.idle_ms),
+            turn.registry
+                .service_options(id.service())
+                .map_or(0, |options| options.idle_ms),
         );
         self.advance_actor(id, actor, turn);
         self.start_waiting_reminders(worker, turn);
@@ -256,7 +282,10 @@ impl ActorShard {
         actor.idle_deadline_ms = turn.now_ms + RETRY_MS;
         match work {
             Work::Call(queued) if queued.attempts < ATTEMPTS_MAX => {
-                actor.mailbox.push_front(QueuedCall { attempts: queued.attempts + 1, ..queued });
+                actor.mailbox.push_front(QueuedCall {
+                    attempts: queued.attempts + 1,
+                    ..queued
+                });
             }
             work => {
                 let error = CallError::new(503, "No worker takes the call.");
@@ -273,8 +302,11 @@ impl ActorShard {
     ///
     /// If one was a worker, its actors are deactivated, and the reminders (stored timers) that were queued for it look for another worker. If one was a caller, the actors that exist only for its session end.
     pub fn handle_disconnects(&mut self, is_gone: impl Fn(Peer) -> bool, turn: &mut Turn<'_>) {
-        let has_lost_worker =
-            |actor: &Actor| actor.activation.is_some_and(|activation| is_gone(activation.worker));
+        let has_lost_worker = |actor: &Actor| {
+            actor
+                .activation
+                .is_some_and(|activation| is_gone(activation.worker))
+        };
         let affected_ids = self
             .actors_by_connection
             .iter()
@@ -309,8 +341,11 @@ impl ActorShard {
         // The first tick after the replay sets a timer for each actor with stored reminders.
         if !self.has_scheduled_reminders {
             self.has_scheduled_reminders = true;
-            let with_reminders =
-                self.store.states.iter().filter(|(_, stored)| !stored.reminders.is_empty());
+            let with_reminders = self
+                .store
+                .states
+                .iter()
+                .filter(|(_, stored)| !stored.reminders.is_empty());
             for id in Vec::from_iter(with_reminders.map(|(id, _)| id.clone())) {
                 let (id, actor) = self.take_actor(&id);
                 self.put_actor_back(id, actor, turn);
@@ -318,7 +353,9 @@ impl ActorShard {
         }
 
         for _ in 0..TIMERS_PER_TICK_MAX {
-            let Some(((_, id), ())) = self.timers.pop_due(turn.now_ms) else { break };
+            let Some(((_, id), ())) = self.timers.pop_due(turn.now_ms) else {
+                break;
+            };
             let (id, mut actor) = self.take_actor(&id);
             actor.timer_ms = None;
             let timed_out_worker = actor
@@ -346,20 +383,35 @@ impl ActorShard {
 
     /// Deletes all that the actors of a service have stored, by writing tombstones: their states, their reminders (stored timers), and the replies that are kept for retries. Their running calls fail.
     pub fn purge_service(&mut self, service: &str, turn: &mut Turn<'_>) {
-        for id in Vec::from_iter(self.actors.keys().filter(|id| id.service() == service).cloned()) {
+        for id in Vec::from_iter(
+            self.actors
+                .keys()
+                .filter(|id| id.service() == service)
+                .cloned(),
+        ) {
             let (id, mut actor) = self.take_actor(&id);
             self.abort_activation(&id, &mut actor, "The service was deleted.", turn);
-            self.store.write_state(&id, StoredActor::default(), &mut turn.effects);
+            self.store
+                .write_state(&id, StoredActor::default(), &mut turn.effects);
             self.advance_actor(id, actor, turn);
         }
         // The actors that are stored, but not in memory.
-        for id in
-            Vec::from_iter(self.store.states.keys().filter(|id| id.service() == service).cloned())
-        {
-            self.store.write_state(&id, StoredActor::default(), &mut turn.effects);
+        for id in Vec::from_iter(
+            self.store
+                .states
+                .keys()
+                .filter(|id| id.service() == service)
+                .cloned(),
+        ) {
+            self.store
+                .write_state(&id, StoredActor::default(), &mut turn.effects);
         }
         for call_key in Vec::from_iter(
-            self.store.replies.keys().filter(|key| key.actor.service() == service).cloned(),
+            self.store
+                .replies
+                .keys()
+                .filter(|key| key.actor.service() == service)
+                .cloned(),
         ) {
             self.store.write_reply(call_key, None, &mut turn.effects);
         }
@@ -370,8 +422,10 @@ impl ActorShard {
         let mut effects = Effects::default();
         for (id, mut actor) in std::mem::take(&mut self.actors) {
             // A running call gets 504, because its outcome is unknown. A waiting one gets 503, because it has not run.
-            if let Some(RunningWork { work: Work::Call(queued), .. }) =
-                actor.running.take().map(|running| *running)
+            if let Some(RunningWork {
+                work: Work::Call(queued),
+                ..
+            }) = actor.running.take().map(|running| *running)
             {
                 let error = CallError::new(504, "The actor has moved during the call.");
                 self.fail_call(&queued.call, error, &mut effects);
@@ -384,7 +438,11 @@ impl ActorShard {
         }
 
         *self = ActorShard::default();
-        effects.immediate.into_iter().chain(effects.after_commit).collect()
+        effects
+            .immediate
+            .into_iter()
+            .chain(effects.after_commit)
+            .collect()
     }
 
     fn has_actor(&self, id: &ActorId) -> bool {
@@ -407,7 +465,11 @@ impl ActorShard {
         let is_full = |actor: &Actor| {
             // Summing up a mailbox is needed only if its whole service has that many bytes.
             let is_large = || {
-                actor.mailbox.iter().map(|queued| queued.call.size()).sum::<usize>()
+                actor
+                    .mailbox
+                    .iter()
+                    .map(|queued| queued.call.size())
+                    .sum::<usize>()
                     >= ACTOR_MAILBOX_BYTES_MAX
             };
             actor.mailbox.len() >= options.mailbox as usize
@@ -415,9 +477,13 @@ impl ActorShard {
                     && is_large())
         };
 
-        ensure(!actor.is_some_and(is_full), CallError::new(503, "The mailbox is full."))?;
+        ensure(
+            !actor.is_some_and(is_full),
+            CallError::new(503, "The mailbox is full."),
+        )?;
         turn.effects.ensure_within_limit(
-            self.mailbox_bytes.has_capacity(call.quota_owners(), MAILBOX_BYTES_MAX),
+            self.mailbox_bytes
+                .has_capacity(call.quota_owners(), MAILBOX_BYTES_MAX),
             CallError::new(
                 503,
                 "The mailbox is full: the service or the user has its share of the waiting calls.",
@@ -439,13 +505,18 @@ impl ActorShard {
 
         let has_valid_id = headers::values(&call.message.headers, headers::MESSAGE_ID)
             .all(|message_id| message_id.len() <= MESSAGE_ID_BYTES_MAX);
-        ensure(has_valid_id, CallError::new(400, "A Nats-Msg-Id has at most 256 bytes."))?;
+        ensure(
+            has_valid_id,
+            CallError::new(400, "A Nats-Msg-Id has at most 256 bytes."),
+        )?;
         Ok(options)
     }
 
     /// Removes an actor from the table, or creates it. [`ActorShard::advance_actor`] has to put it back.
     fn take_actor(&mut self, id: &ActorId) -> (ActorId, Actor) {
-        self.actors.remove_entry(id).unwrap_or_else(|| (id.clone(), Actor::default()))
+        self.actors
+            .remove_entry(id)
+            .unwrap_or_else(|| (id.clone(), Actor::default()))
     }
 
     /// Ends the delivery of a call or a reminder (a stored timer) that `ticket` identifies. Removes its actor from the table, and returns the actor with that work. The caller has to put the actor back.
@@ -458,10 +529,13 @@ impl ActorShard {
         now_ms: i64,
     ) -> Option<(ActorId, Actor, Work)> {
         let actor = self.actors.get_mut(self.actor_by_ticket.get(&ticket)?)?;
-        let is_assigned_worker =
-            actor.activation.is_some_and(|activation| activation.worker == worker);
+        let is_assigned_worker = actor
+            .activation
+            .is_some_and(|activation| activation.worker == worker);
         let running = actor.running.take_if(|_| is_assigned_worker)?;
-        let (id, actor) = self.actors.remove_entry(&self.actor_by_ticket.remove(&ticket)?)?;
+        let (id, actor) = self
+            .actors
+            .remove_entry(&self.actor_by_ticket.remove(&ticket)?)?;
         // Each worker may run only a limited number of reminders at once.
         self.release_window_slot(&running, now_ms);
         Some((id, actor, running.work))
@@ -482,7 +556,9 @@ impl ActorShard {
             Work::Call(queued) => queued.call.idempotency_key(),
             Work::Reminder(fired) => {
                 // A reminder that has failed stays, to be retried.
-                stored.reminders.retain(|reminder| reminder.name != fired.name || is_error(reply));
+                stored
+                    .reminders
+                    .retain(|reminder| reminder.name != fired.name || is_error(reply));
                 None
             }
         };
@@ -499,13 +575,17 @@ impl ActorShard {
         // With authentication, one service may take only a share of the memory for states. The memory for the reply was checked when the call began, so replies get a margin here. Only very many large replies at once exceed it.
         let owner = turn.limits.has_authentication.then(|| id.service());
         let is_within_limits = (growth == 0
-            || self.store.state_bytes.has_capacity_for(owner, growth, bytes_max))
+            || self
+                .store
+                .state_bytes
+                .has_capacity_for(owner, growth, bytes_max))
             && (call_key.is_none()
                 || self.store.reply_bytes.total() <= bytes_max.saturating_add(MAILBOX_BYTES_MAX));
         turn.effects.ensure_within_limit(is_within_limits, CallError::new(507, "The states take too much memory, in all or of this service; see service.max.state.bytes."))?;
         self.store.write_state(id, stored, &mut turn.effects);
         if let Some(call_key) = call_key {
-            self.store.write_reply(call_key, Some(reply.clone()), &mut turn.effects);
+            self.store
+                .write_reply(call_key, Some(reply.clone()), &mut turn.effects);
         }
         Ok(())
     }

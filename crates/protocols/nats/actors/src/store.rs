@@ -34,7 +34,10 @@ pub(crate) struct CallKey {
 
 impl CallKey {
     fn quota_owners(&self) -> QuotaOwners<'_> {
-        QuotaOwners { service: self.actor.service(), principal: &self.principal }
+        QuotaOwners {
+            service: self.actor.service(),
+            principal: &self.principal,
+        }
     }
 }
 
@@ -111,7 +114,9 @@ impl ActorStore {
         /// Returns `None` if the value is malformed, and `Some(None)` for a tombstone.
         fn decode_value<T: DeserializeOwned>(value: Option<&[u8]>) -> Option<Option<T>> {
             value.map_or(Some(None), |bytes| {
-                postcard::from_bytes(bytes.strip_prefix(&[VERSION])?).ok().map(Some)
+                postcard::from_bytes(bytes.strip_prefix(&[VERSION])?)
+                    .ok()
+                    .map(Some)
             })
         }
         let applied = match postcard::from_bytes(key) {
@@ -128,7 +133,9 @@ impl ActorStore {
     pub(crate) fn write_state(&mut self, id: &ActorId, stored: StoredActor, effects: &mut Effects) {
         let stored = Some(stored).filter(|stored| *stored != StoredActor::default());
         if self.states.get(id) != stored.as_ref() {
-            effects.records.push(encode_record(&Key::State(id.clone()), stored.as_ref()));
+            effects
+                .records
+                .push(encode_record(&Key::State(id.clone()), stored.as_ref()));
             self.set_state(id.clone(), stored);
         }
     }
@@ -140,7 +147,9 @@ impl ActorStore {
         reply: Option<Reply>,
         effects: &mut Effects,
     ) {
-        effects.records.push(encode_record(&Key::Reply(call_key.clone()), reply.as_ref()));
+        effects
+            .records
+            .push(encode_record(&Key::Reply(call_key.clone()), reply.as_ref()));
         self.set_reply(call_key, reply);
     }
 
@@ -151,14 +160,19 @@ impl ActorStore {
 
     pub(crate) fn expire_replies(&mut self, wall_ms: i64, effects: &mut Effects) {
         for _ in 0..TIMERS_PER_TICK_MAX {
-            let Some(call_key) = self.expiries.due(wall_ms).next().cloned() else { return };
+            let Some(call_key) = self.expiries.due(wall_ms).next().cloned() else {
+                return;
+            };
             self.write_reply(call_key, None, effects);
         }
     }
 
     fn set_state(&mut self, id: ActorId, stored: Option<StoredActor>) {
         let service = Some(id.service());
-        self.state_bytes.remove(service, self.states.remove(&id).map_or(0, |old| old.size(&id)));
+        self.state_bytes.remove(
+            service,
+            self.states.remove(&id).map_or(0, |old| old.size(&id)),
+        );
         if let Some(stored) = stored {
             self.state_bytes.add(service, stored.size(&id));
             self.states.insert(id, stored);
@@ -169,14 +183,18 @@ impl ActorStore {
     fn set_reply(&mut self, call_key: Arc<CallKey>, reply: Option<Reply>) {
         // The time is rounded up to a whole second, so that many replies expire together, in one write.
         let expiry = |reply: &Reply| {
-            (reply.at_ms / 1_000 + 1).saturating_mul(1_000).saturating_add(REPLY_KEPT_MS)
+            (reply.at_ms / 1_000 + 1)
+                .saturating_mul(1_000)
+                .saturating_add(REPLY_KEPT_MS)
         };
         if let Some(old) = self.replies.remove(&call_key) {
-            self.reply_bytes.remove(call_key.quota_owners(), old.size(&call_key));
+            self.reply_bytes
+                .remove(call_key.quota_owners(), old.size(&call_key));
             self.expiries.cancel(expiry(&old), call_key.clone());
         }
         if let Some(reply) = reply {
-            self.reply_bytes.add(call_key.quota_owners(), reply.size(&call_key));
+            self.reply_bytes
+                .add(call_key.quota_owners(), reply.size(&call_key));
             self.expiries.set(expiry(&reply), call_key.clone());
             self.replies.insert(call_key, reply);
         }

@@ -30,7 +30,10 @@ impl ServiceRegistry for Around {
     }
 
     fn choose_worker(&self, _: &str, current: Option<Peer>, suspect: Option<Peer>) -> Option<Peer> {
-        self.workers.iter().copied().min_by_key(|it| (Some(*it) != current, Some(*it) == suspect))
+        self.workers
+            .iter()
+            .copied()
+            .min_by_key(|it| (Some(*it) != current, Some(*it) == suspect))
     }
 }
 
@@ -52,8 +55,15 @@ struct Stage {
 
 impl Stage {
     fn new(options: Keyed) -> Stage {
-        let around = Around { options, workers: vec![peer(1), peer(2)] };
-        let limits = Limits { actors: 3, stored_bytes: 100_000, has_authentication: false };
+        let around = Around {
+            options,
+            workers: vec![peer(1), peer(2)],
+        };
+        let limits = Limits {
+            actors: 3,
+            stored_bytes: 100_000,
+            has_authentication: false,
+        };
         Stage {
             shard: ActorShard::default(),
             around,
@@ -68,7 +78,11 @@ impl Stage {
     }
 
     fn durable() -> Stage {
-        Stage::new(Keyed { is_durable: true, mailbox: 2, ..Keyed::default() })
+        Stage::new(Keyed {
+            is_durable: true,
+            mailbox: 2,
+            ..Keyed::default()
+        })
     }
 
     fn turn(&mut self, change: impl FnOnce(&mut ActorShard, &mut Turn<'_>)) {
@@ -102,7 +116,8 @@ impl Stage {
             match effect {
                 Effect::Call(worker, ticket, message) => self.given.push((worker, ticket, message)),
                 Effect::Notice(worker, it) => {
-                    self.heard.push(format!("{} {}", &it.subject[7..], worker.id));
+                    self.heard
+                        .push(format!("{} {}", &it.subject[7..], worker.id));
                 }
                 Effect::Reply(it) => {
                     let text = headers::get(&it.headers, headers::ERROR_CODE)
@@ -134,7 +149,12 @@ impl Stage {
         let actor = ActorId::for_call(service, self.around.options.per, subject, peer(9)).unwrap();
         self.turn(|it, turn| {
             it.enqueue_call(
-                Call { actor, caller: peer(9), principal: principal.into(), message },
+                Call {
+                    actor,
+                    caller: peer(9),
+                    principal: principal.into(),
+                    message,
+                },
                 turn,
             );
         });
@@ -145,12 +165,23 @@ impl Stage {
         let state = headers::get(&call.headers, headers::STATE)
             .map(|it| String::from_utf8(STANDARD.decode(it).unwrap()).unwrap());
         let next = (state.map_or(0, |it| it.parse::<u32>().unwrap()) + 1).to_string();
-        let state = self.around.options.is_durable.then(|| STANDARD.encode(&next));
+        let state = self
+            .around
+            .options
+            .is_durable
+            .then(|| STANDARD.encode(&next));
         let block = HeaderBlockBuilder::default()
             .with_optional(headers::SET_STATE, state)
             .with_matching(&call.headers, |_| true);
-        let block = more.iter().fold(block, |block, it| block.with(it.0, it.1)).finish();
-        let answer = Message { headers: &block, payload: next.as_bytes(), ..Message::default() };
+        let block = more
+            .iter()
+            .fold(block, |block, it| block.with(it.0, it.1))
+            .finish();
+        let answer = Message {
+            headers: &block,
+            payload: next.as_bytes(),
+            ..Message::default()
+        };
         self.turn(|it, turn| it.handle_response(*worker, *ticket, &answer, turn));
     }
 
@@ -173,7 +204,9 @@ impl Stage {
 
     fn restart(&mut self) {
         self.shard = ActorShard::default();
-        self.log.iter().for_each(|(key, value)| self.shard.replay(key, value.as_deref()));
+        self.log
+            .iter()
+            .for_each(|(key, value)| self.shard.replay(key, value.as_deref()));
         self.now_ms += 1;
     }
 
@@ -186,13 +219,23 @@ impl Stage {
 #[test]
 fn calls_run_one_at_a_time_and_the_mailbox_is_bounded() {
     let mut stage = Stage::durable();
-    ["p", "q", "r", "s"].into_iter().for_each(|it| stage.call("a.k", it));
+    ["p", "q", "r", "s"]
+        .into_iter()
+        .for_each(|it| stage.call("a.k", it));
     (0..3).for_each(|_| stage.work(&[]));
     stage.pass(900_000);
     stage.expect("activated 1, s 503, p 1, q 2, r 3, deactivated 1");
     assert_eq!(
         Vec::from_iter(stage.shard.stats()),
-        [("a.*", ServiceStats { live: 0, waiting: 0, calls: 4, errors: 1 })]
+        [(
+            "a.*",
+            ServiceStats {
+                live: 0,
+                waiting: 0,
+                calls: 4,
+                errors: 1
+            }
+        )]
     );
 }
 
@@ -243,7 +286,10 @@ fn a_reminder_outlives_a_restart_and_comes_until_it_is_answered() {
 
     stage.around.workers = workers;
     stage.pass(1_000);
-    assert_eq!(headers::get(&stage.given[0].2.headers, headers::REMINDER), Some("wake"));
+    assert_eq!(
+        headers::get(&stage.given[0].2.headers, headers::REMINDER),
+        Some("wake")
+    );
 
     stage.work(&[]);
     stage.restart();
@@ -255,7 +301,11 @@ fn a_reminder_outlives_a_restart_and_comes_until_it_is_answered() {
 
 #[test]
 fn a_backlog_of_reminders_drains_at_the_speed_of_its_worker() {
-    let mut stage = Stage::new(Keyed { is_durable: true, timeout_ms: 2_000, ..Keyed::default() });
+    let mut stage = Stage::new(Keyed {
+        is_durable: true,
+        timeout_ms: 2_000,
+        ..Keyed::default()
+    });
     stage.around.workers = vec![peer(1)];
     stage.limits.stored_bytes = usize::MAX / 2;
     stage.limits.actors = 400;
@@ -281,16 +331,26 @@ fn a_backlog_of_reminders_drains_at_the_speed_of_its_worker() {
 
 #[test]
 fn reminders_that_time_out_leave_the_others_their_turn() {
-    let mut stage = Stage::new(Keyed { is_durable: true, timeout_ms: 2_000, ..Keyed::default() });
+    let mut stage = Stage::new(Keyed {
+        is_durable: true,
+        timeout_ms: 2_000,
+        ..Keyed::default()
+    });
     stage.around.workers = vec![peer(1)];
-    for (key, request) in
-        [("a.hangs", "wake 10"), ("a.hangs-too", "wake 11"), ("a.works", "wake 12")]
-    {
+    for (key, request) in [
+        ("a.hangs", "wake 10"),
+        ("a.hangs-too", "wake 11"),
+        ("a.works", "wake 12"),
+    ] {
         stage.call(key, "p");
         stage.work(&[(headers::REMIND, request)]);
     }
     (0..100).for_each(|_| stage.pass(100));
-    assert!(stage.given.iter().any(|it| it.2.subject == "a.works"), "{:?}", stage.given);
+    assert!(
+        stage.given.iter().any(|it| it.2.subject == "a.works"),
+        "{:?}",
+        stage.given
+    );
 }
 
 #[test]
@@ -303,7 +363,10 @@ fn a_reminder_that_is_answered_with_an_error_comes_again_unless_it_is_cancelled(
         stage.pass(if second == 0 { 10 } else { 1_000 });
         if !stage.given.is_empty() {
             runs.push(second);
-            let cancel = (headers::REMIND, if second < 8 { "other -" } else { "wake -" });
+            let cancel = (
+                headers::REMIND,
+                if second < 8 { "other -" } else { "wake -" },
+            );
             stage.work(&[(headers::ERROR_CODE, "500"), cancel]);
         }
     }
@@ -320,7 +383,10 @@ fn a_reminder_that_fails_does_not_hold_up_another() {
     stage.pass(30);
     stage.work(&[(headers::SET_STATE, "!")]);
     assert_eq!(
-        stage.given.first().and_then(|it| headers::get(&it.2.headers, headers::REMINDER)),
+        stage
+            .given
+            .first()
+            .and_then(|it| headers::get(&it.2.headers, headers::REMINDER)),
         Some("second")
     );
 }
@@ -364,7 +430,10 @@ fn a_refused_answer_changes_nothing() {
 
 #[test]
 fn a_session_ends_after_its_last_call() {
-    let mut stage = Stage::new(Keyed { per: Per::Session, ..Keyed::default() });
+    let mut stage = Stage::new(Keyed {
+        per: Per::Session,
+        ..Keyed::default()
+    });
     stage.call("a.k", "p");
     stage.call("a.other", "q");
     stage.turn(|it, turn| it.handle_disconnects(|it| it == peer(9), turn));
@@ -384,7 +453,9 @@ fn a_purge_leaves_nothing_and_an_unknown_record_stops_the_shard() {
     stage.shard.replay(&stage.log[0].0, Some(&[1]));
     stage.call("a.k", "q");
     stage.expect("activated 1, p 1, deactivated 1, q 503");
-    stage.shard.replay(&stage.log[0].0, stage.log[0].1.as_deref());
+    stage
+        .shard
+        .replay(&stage.log[0].0, stage.log[0].1.as_deref());
     stage.pass(10);
     assert!(stage.given.is_empty(), "a reminder has run");
 }

@@ -18,10 +18,11 @@ impl ActorId {
     #[must_use]
     pub fn for_call(pattern: &str, per: Per, subject: &str, caller: Peer) -> Option<ActorId> {
         let text = match per {
-            Per::Key => {
-                [pattern, actor_key(pattern, subject).filter(|key| key.len() <= NAME_BYTES_MAX)?]
-                    .join(" ")
-            }
+            Per::Key => [
+                pattern,
+                actor_key(pattern, subject).filter(|key| key.len() <= NAME_BYTES_MAX)?,
+            ]
+            .join(" "),
             Per::Service => [pattern, "-"].join(" "),
             Per::Session => format!("{pattern} {}-{:x}", caller.node, caller.id),
         };
@@ -63,7 +64,10 @@ pub struct Call {
 impl Call {
     /// The service and the principal whose limits the call counts against.
     pub(crate) fn quota_owners(&self) -> QuotaOwners<'_> {
-        QuotaOwners { service: self.actor.service(), principal: &self.principal }
+        QuotaOwners {
+            service: self.actor.service(),
+            principal: &self.principal,
+        }
     }
 
     /// Builds the error reply to this call. `None` if the call has no reply subject, or if its headers show that the caller should get no reply for this error (see [`headers::failure_block`]).
@@ -104,7 +108,10 @@ impl Ticket {
     #[must_use]
     pub fn parse(text: &str) -> Option<Ticket> {
         let (leader_epoch, sequence) = text.split_once('-')?;
-        Some(Ticket { leader_epoch: leader_epoch.parse().ok()?, sequence: sequence.parse().ok()? })
+        Some(Ticket {
+            leader_epoch: leader_epoch.parse().ok()?,
+            sequence: sequence.parse().ok()?,
+        })
     }
 }
 

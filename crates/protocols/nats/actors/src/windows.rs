@@ -53,7 +53,9 @@ impl ReminderWindows {
     ///
     /// A response that took more than half of `timeout_ms` halves the window. A fast one widens it by one if reminders are waiting. Fast means below a quarter of the timeout, or at most 25% slower than the worker's best.
     pub(crate) fn record_completion(&mut self, worker: Peer, elapsed_ms: u64, timeout_ms: u64) {
-        let Some(window) = self.0.get_mut(&worker) else { return };
+        let Some(window) = self.0.get_mut(&worker) else {
+            return;
+        };
         window.running = window.running.saturating_sub(1);
         window.fastest_ms = window.fastest_ms.min(elapsed_ms);
 
@@ -71,8 +73,14 @@ impl ReminderWindows {
 
     /// Takes the reminder that has waited longest, if the worker has a free slot for it.
     pub(crate) fn pop_waiting(&mut self, worker: Peer) -> Option<(ActorId, String)> {
-        let window = self.0.get_mut(&worker).filter(|window| window.running < window.size)?;
-        window.queue.pop_front().inspect(|reminder| _ = window.queued.remove(reminder))
+        let window = self
+            .0
+            .get_mut(&worker)
+            .filter(|window| window.running < window.size)?;
+        window
+            .queue
+            .pop_front()
+            .inspect(|reminder| _ = window.queued.remove(reminder))
     }
 
     /// Forgets workers, and returns the reminders that have waited for them.
@@ -115,7 +123,10 @@ mod tests {
     #[test]
     fn a_slow_worker_that_takes_one_call_after_the_other_gets_none_that_times_out() {
         for each_ms in [300, 450, 600, 950] {
-            assert!(widest(|nth| nth * each_ms) * each_ms < 1_000, "{each_ms} ms");
+            assert!(
+                widest(|nth| nth * each_ms) * each_ms < 1_000,
+                "{each_ms} ms"
+            );
         }
     }
 

@@ -17,7 +17,11 @@ const RESPONSE_BYTES_MAX: usize = 64 << 10;
 
 /// A running application that uses the NATS services API.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "http", derive(schemars::JsonSchema), schemars(rename = "ServiceInstance"))]
+#[cfg_attr(
+    feature = "http",
+    derive(schemars::JsonSchema),
+    schemars(rename = "ServiceInstance")
+)]
 pub struct Instance {
     /// The name of its service.
     pub name: String,
@@ -36,7 +40,11 @@ pub struct Instance {
 
 /// A subject that an instance answers on, with the instance's own counts.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "http", derive(schemars::JsonSchema), schemars(rename = "ServiceEndpoint"))]
+#[cfg_attr(
+    feature = "http",
+    derive(schemars::JsonSchema),
+    schemars(rename = "ServiceEndpoint")
+)]
 #[serde(default)]
 pub struct Endpoint {
     /// Its name.
@@ -60,7 +68,11 @@ impl NatsAgent {
         let (mut inbox, reply) = self.new_inbox().await?;
         let router = &self.router;
         let mut instances = Vec::<Instance>::new();
-        let request = Message { subject: "$SRV.STATS", reply: &reply, ..Message::default() };
+        let request = Message {
+            subject: "$SRV.STATS",
+            reply: &reply,
+            ..Message::default()
+        };
         let has_subscribers = router.route(
             &router.table.read(),
             request,

@@ -47,7 +47,11 @@ impl AdminRequest for NatsRequest {
                 encode_response(&agent.declare_service(&pattern, mode).await)
             }
             NatsRequest::Delete(pattern, purges) => {
-                let stored_data = if purges { StoredData::Purge } else { StoredData::Keep };
+                let stored_data = if purges {
+                    StoredData::Purge
+                } else {
+                    StoredData::Keep
+                };
                 encode_response(&agent.delete_service(&pattern, stored_data).await)
             }
             NatsRequest::List => encode_response(&agent.services().await),
@@ -57,11 +61,15 @@ impl AdminRequest for NatsRequest {
             }
             NatsRequest::State(subject) => encode_response(&agent.actor_state(&subject).await),
             NatsRequest::Request(subject, headers, payload, timeout) => encode_response(
-                &agent.request(&subject, to_header_block(&headers), &payload, timeout).await,
+                &agent
+                    .request(&subject, to_header_block(&headers), &payload, timeout)
+                    .await,
             ),
-            NatsRequest::Publish(subject, headers, payload) => {
-                encode_response(&agent.publish(&subject, to_header_block(&headers), &payload).await)
-            }
+            NatsRequest::Publish(subject, headers, payload) => encode_response(
+                &agent
+                    .publish(&subject, to_header_block(&headers), &payload)
+                    .await,
+            ),
             NatsRequest::Subscribe(filter) => encode_response(
                 &insight::subscriptions::open(&agent, agent.subscribe(&filter)).await,
             ),
@@ -72,5 +80,7 @@ impl AdminRequest for NatsRequest {
 fn to_header_block(headers: &[(String, String)]) -> HeaderBlockBuilder {
     headers
         .iter()
-        .fold(HeaderBlockBuilder::default(), |block, (name, value)| block.with(name, value))
+        .fold(HeaderBlockBuilder::default(), |block, (name, value)| {
+            block.with(name, value)
+        })
 }

@@ -148,8 +148,14 @@ impl From<Declaration> for Mode {
             Declaration::Keyed(options) => (Per::Key, options),
             Declaration::Serial(options) => (Per::Service, options),
             Declaration::PerSession(options) => (Per::Session, options),
-            Declaration::Timed { every_ms, mute_empty } => {
-                return Mode::Timed { every_ms, mutes_empty: mute_empty };
+            Declaration::Timed {
+                every_ms,
+                mute_empty,
+            } => {
+                return Mode::Timed {
+                    every_ms,
+                    mutes_empty: mute_empty,
+                };
             }
             Declaration::Stored { topic } => return Mode::Bound(topic.into()),
         };
@@ -166,7 +172,13 @@ impl From<Declaration> for Mode {
 impl From<Mode> for Declaration {
     fn from(mode: Mode) -> Declaration {
         match mode {
-            Mode::Keyed(Keyed { per, is_durable, idle_ms, timeout_ms, mailbox }) => {
+            Mode::Keyed(Keyed {
+                per,
+                is_durable,
+                idle_ms,
+                timeout_ms,
+                mailbox,
+            }) => {
                 let options = ActorOptions {
                     durable: is_durable,
                     idle_ms: Some(idle_ms),
@@ -179,10 +191,16 @@ impl From<Mode> for Declaration {
                     Per::Session => Declaration::PerSession(options),
                 }
             }
-            Mode::Timed { every_ms, mutes_empty } => {
-                Declaration::Timed { every_ms, mute_empty: mutes_empty }
-            }
-            Mode::Bound(topic) => Declaration::Stored { topic: topic.to_string() },
+            Mode::Timed {
+                every_ms,
+                mutes_empty,
+            } => Declaration::Timed {
+                every_ms,
+                mute_empty: mutes_empty,
+            },
+            Mode::Bound(topic) => Declaration::Stored {
+                topic: topic.to_string(),
+            },
         }
     }
 }
@@ -215,17 +233,30 @@ async fn list(call: Call, (): ()) -> Result<Json<All<DeclaredService>>> {
         }
     };
     Ok(Json(All {
-        items: nats_agent(&call).services().await?.into_iter().map(to_response).collect(),
+        items: nats_agent(&call)
+            .services()
+            .await?
+            .into_iter()
+            .map(to_response)
+            .collect(),
     }))
 }
 
 async fn declare(call: Call, Json(declaration): Json<Declaration>) -> Result<()> {
-    Ok(nats_agent(&call).declare_service(call.path_param("pattern"), declaration.into()).await?)
+    Ok(nats_agent(&call)
+        .declare_service(call.path_param("pattern"), declaration.into())
+        .await?)
 }
 
 async fn delete(call: Call, Query(Deletion { purge }): Query<Deletion>) -> Result<()> {
-    let stored_data = if purge { StoredData::Purge } else { StoredData::Keep };
-    Ok(nats_agent(&call).delete_service(call.path_param("pattern"), stored_data).await?)
+    let stored_data = if purge {
+        StoredData::Purge
+    } else {
+        StoredData::Keep
+    };
+    Ok(nats_agent(&call)
+        .delete_service(call.path_param("pattern"), stored_data)
+        .await?)
 }
 
 async fn actors(call: Call, Query(query): Query<Busiest>) -> Result<Json<All<LiveActor>>> {
@@ -237,7 +268,9 @@ async fn actors(call: Call, Query(query): Query<Busiest>) -> Result<Json<All<Liv
 }
 
 async fn instances(call: Call, (): ()) -> Result<Json<All<Instance>>> {
-    Ok(Json(All { items: nats_agent(&call).service_instances().await? }))
+    Ok(Json(All {
+        items: nats_agent(&call).service_instances().await?,
+    }))
 }
 
 /// Sends the body as a request to a subject, and answers with the reply. An idempotency key becomes the message's id.
@@ -250,11 +283,15 @@ async fn call(call: Call, Request(CallQuery { wait_ms }, body): Request) -> Resu
         .into_iter()
         .find_map(|name| header_text(&call.head.headers, name));
     if key.is_some_and(|key| !(1..=256).contains(&key.len())) {
-        return Err(invalid("An Idempotency-Key or a Nats-Msg-Id has 1 to 256 ASCII characters."));
+        return Err(invalid(
+            "An Idempotency-Key or a Nats-Msg-Id has 1 to 256 ASCII characters.",
+        ));
     }
 
-    let header_block = HeaderBlockBuilder::default()
-        .with_optional("Content-Type", header_text(&call.head.headers, "content-type"));
+    let header_block = HeaderBlockBuilder::default().with_optional(
+        "Content-Type",
+        header_text(&call.head.headers, "content-type"),
+    );
     match nats_agent(&call)
         .request(
             call.path_param("subject"),
@@ -272,7 +309,12 @@ async fn call(call: Call, Request(CallQuery { wait_ms }, body): Request) -> Resu
 
 /// Turns a worker's reply into an HTTP response. The worker chooses the status of its errors, but 401, 503 and 504 become 502, because
 /// they would look like the broker's own.
-fn to_http_response(Reply { headers: reply_headers, payload }: Reply) -> Response {
+fn to_http_response(
+    Reply {
+        headers: reply_headers,
+        payload,
+    }: Reply,
+) -> Response {
     let code = headers::get(&reply_headers, headers::ERROR_CODE);
     let status = code.map(|code| {
         code.parse::<u16>()
@@ -311,8 +353,9 @@ fn to_http_response(Reply { headers: reply_headers, payload }: Reply) -> Respons
 
     headers::get(&reply_headers, headers::ERROR)
         .inspect(|text| set_header(&mut response, "nats-service-error", text));
-    *response.status_mut() =
-        status.and_then(|code| StatusCode::from_u16(code).ok()).unwrap_or(StatusCode::OK);
+    *response.status_mut() = status
+        .and_then(|code| StatusCode::from_u16(code).ok())
+        .unwrap_or(StatusCode::OK);
     response
 }
 
@@ -320,7 +363,9 @@ fn to_http_response(Reply { headers: reply_headers, payload }: Reply) -> Respons
 async fn subscribe(call: Call, (): ()) -> Result<Response> {
     let state = (
         acquire_stream_permit(&call)?,
-        nats_agent(&call).subscribe(call.path_param("filter")).await?,
+        nats_agent(&call)
+            .subscribe(call.path_param("filter"))
+            .await?,
     );
     let events = stream::unfold(Some(state), |state| async move {
         let (stream_permit, mut subscription) = state?;
@@ -340,7 +385,9 @@ async fn subscribe(call: Call, (): ()) -> Result<Response> {
         Some((text, Some((stream_permit, subscription))))
     });
     let ready = stream::iter(["event: ready\ndata: {}\n\n".to_owned()]);
-    Ok(event_stream_response(Body::from_stream(ready.chain(events).map(Ok::<_, Infallible>))))
+    Ok(event_stream_response(Body::from_stream(
+        ready.chain(events).map(Ok::<_, Infallible>),
+    )))
 }
 
 /// Converts a NATS message to the JSON of a server-sent event. A payload that is not UTF-8 is in `payload_base64`.

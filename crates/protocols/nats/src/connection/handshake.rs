@@ -86,7 +86,9 @@ impl Server {
             gateway: self.gateway.clone(),
             connection_counts: self.service.counts(),
             server_id: self.id.clone(),
-            address: listener.local_address().unwrap_or_else(|_| ([0; 4], 0).into()),
+            address: listener
+                .local_address()
+                .unwrap_or_else(|_| ([0; 4], 0).into()),
             // Some clients use TLS wherever it is offered, so it cannot be optional.
             has_tls: tls == Tls::Required,
             is_websocket: transport == Transport::WebSocket,
@@ -95,8 +97,10 @@ impl Server {
             let listener_info = listener_info.clone();
             async move {
                 // Drops the connection if its address has too many unauthenticated ones.
-                let _unauthenticated_slot =
-                    listener_info.gateway.guard().track_unauthenticated(peer.ip())?;
+                let _unauthenticated_slot = listener_info
+                    .gateway
+                    .guard()
+                    .track_unauthenticated(peer.ip())?;
                 let handshake = handshake(listener_info, stream, tls, peer).await;
                 handshake
                     .inspect_err(|error| tracing::debug!(%peer, %error, "NATS handshake failed"))
@@ -134,10 +138,17 @@ async fn handshake(
 
     let config = gateway.config();
     let allows_anonymous = gateway.guard().is_auth_disabled();
-    let admission = if allows_anonymous { Admission::Admitted } else { Admission::Pending };
+    let admission = if allows_anonymous {
+        Admission::Admitted
+    } else {
+        Admission::Pending
+    };
     let info = listener_info.info_line(address, config.nats.payload_bytes_max, admission);
-    let greeted =
-        timeout(HANDSHAKE_TIME, set_up_transport(&listener_info, stream, tls, peer, &info)).await;
+    let greeted = timeout(
+        HANDSHAKE_TIME,
+        set_up_transport(&listener_info, stream, tls, peer, &info),
+    )
+    .await;
     let (mut stream, transport_auth) = greeted.ok_or(io::ErrorKind::TimedOut)??;
 
     let mut input = InputBuffer::default();
@@ -147,9 +158,16 @@ async fn handshake(
             Err(text) => Err(text),
         })
     };
-    let connect_timeout = if allows_anonymous { OPEN_HANDSHAKE_TIME } else { HANDSHAKE_TIME };
+    let connect_timeout = if allows_anonymous {
+        OPEN_HANDSHAKE_TIME
+    } else {
+        HANDSHAKE_TIME
+    };
     let admitted = timeout(connect_timeout, authentication).await;
-    let (agent, connect) = match admitted.transpose()?.unwrap_or(Err("Authentication Timeout")) {
+    let (agent, connect) = match admitted
+        .transpose()?
+        .unwrap_or(Err("Authentication Timeout"))
+    {
         Ok(admitted) => admitted,
         Err(text) => {
             tracing::debug!(%peer, reason = text, "NATS client refused");
@@ -159,9 +177,16 @@ async fn handshake(
         }
     };
 
-    let pending_bytes_max = config.nats.pending_bytes_max.max(2 * config.nats.payload_bytes_max);
+    let pending_bytes_max = config
+        .nats
+        .pending_bytes_max
+        .max(2 * config.nats.payload_bytes_max);
     let send_queue = Arc::new(SendQueue::new(&connect, pending_bytes_max));
-    let echo = if connect.echo.unwrap_or(true) { Echo::On } else { Echo::Off };
+    let echo = if connect.echo.unwrap_or(true) {
+        Echo::On
+    } else {
+        Echo::Off
+    };
     let client = agent
         .connect(send_queue.clone(), echo)
         .await
@@ -198,7 +223,11 @@ async fn set_up_transport(
     let mut connection_info = ConnectionInfo::new(FrontEnd::Nats, peer.ip());
     if !listener_info.is_websocket {
         stream.write_all(info).await?;
-        let tls = if listener_info.has_tls { Tls::Required } else { Tls::Off };
+        let tls = if listener_info.has_tls {
+            Tls::Required
+        } else {
+            Tls::Off
+        };
         let (stream, certificate_user) =
             listeners::secure_with_login(auth, stream, &mut connection_info, tls, &[]).await?;
         return Ok((stream, (connection_info, certificate_user)));
@@ -251,18 +280,31 @@ async fn authenticate(
     let gateway = &listener_info.gateway;
     let (user, secret) = match &connect.auth_token {
         Some(token) if connect.user.is_none() => (Some(BEARER_USER), token.as_str()),
-        _ => (connect.user.as_deref(), connect.pass.as_deref().unwrap_or_default()),
+        _ => (
+            connect.user.as_deref(),
+            connect.pass.as_deref().unwrap_or_default(),
+        ),
     };
     let caller = listeners::log_in(gateway.guard(), transport_auth, user, secret.as_bytes()).await;
-    let caller = caller.and_then(Result::ok).ok_or("Authorization Violation")?;
+    let caller = caller
+        .and_then(Result::ok)
+        .ok_or("Authorization Violation")?;
     if connect.no_responders == Some(true) && connect.headers != Some(true) {
         return Err("no responders requires headers support");
     }
 
-    let name = connect.name.as_deref().filter(|name| !name.is_empty()).unwrap_or("nats");
+    let name = connect
+        .name
+        .as_deref()
+        .filter(|name| !name.is_empty())
+        .unwrap_or("nats");
     let name = &name[..name.floor_char_boundary(NAME_BYTES_MAX)];
     let agent = NatsAgent::new(Agent::new(gateway.clone(), caller, name.into()));
-    if listener_info.connection_counts.user_limit_error(agent.caller()).is_some() {
+    if listener_info
+        .connection_counts
+        .user_limit_error(agent.caller())
+        .is_some()
+    {
         return Err("Maximum Account Active Connections Exceeded");
     }
     Ok((agent, connect))

@@ -55,12 +55,16 @@ impl ListenerInfo {
         payload_max: usize,
         admission: Admission,
     ) -> Vec<u8> {
-        let (mut addresses, is_shutting_down) =
-            self.gateway.extension::<SubjectRouter>().advertised_addresses();
+        let (mut addresses, is_shutting_down) = self
+            .gateway
+            .extension::<SubjectRouter>()
+            .advertised_addresses();
         // A remote client cannot reach a loopback address.
         if !client_ip.is_loopback() {
             addresses.retain(|address| {
-                !address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback())
+                !address
+                    .parse::<SocketAddr>()
+                    .is_ok_and(|address| address.ip().is_loopback())
             });
         }
 

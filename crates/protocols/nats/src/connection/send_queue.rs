@@ -39,7 +39,12 @@ impl SendQueue {
     pub(crate) fn new(connect: &Connect, bytes_max: usize) -> SendQueue {
         let supports_headers = connect.headers == Some(true);
         let wants_no_responders = connect.no_responders == Some(true);
-        SendQueue { state: Mutex::default(), supports_headers, wants_no_responders, bytes_max }
+        SendQueue {
+            state: Mutex::default(),
+            supports_headers,
+            wants_no_responders,
+            bytes_max,
+        }
     }
 
     /// Adds the connection's own protocol lines, such as `PONG` and `-ERR`.
@@ -69,7 +74,10 @@ impl MessageSink for SendQueue {
     fn deliver(
         &self,
         sid: &[u8],
-        Delivery { message, shared_payload }: &Delivery<'_>,
+        Delivery {
+            message,
+            shared_payload,
+        }: &Delivery<'_>,
         batch: &mut DeliveryBatch,
     ) -> BufferLevel {
         // A client that has not asked for this status would take it for an empty reply.
@@ -78,7 +86,11 @@ impl MessageSink for SendQueue {
         }
 
         let message = Message {
-            headers: if self.supports_headers { message.headers } else { &[] },
+            headers: if self.supports_headers {
+                message.headers
+            } else {
+                &[]
+            },
             ..*message
         };
         let mut queued = self.state.lock();
@@ -113,5 +125,7 @@ impl MessageSink for SendQueue {
 }
 
 pub(crate) fn put_error(output: &mut OutputBuffer, text: &str) {
-    output.tail().extend(["-ERR '", text, "'\r\n"].concat().as_bytes());
+    output
+        .tail()
+        .extend(["-ERR '", text, "'\r\n"].concat().as_bytes());
 }

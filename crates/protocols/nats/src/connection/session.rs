@@ -59,16 +59,25 @@ impl Session {
         send_queue: Arc<SendQueue>,
         options: ClientOptions,
     ) -> Session {
-        Session { client, send_queue, options, pause: None, owes_pong: false, has_ponged: false }
+        Session {
+            client,
+            send_queue,
+            options,
+            pause: None,
+            owes_pong: false,
+            has_ponged: false,
+        }
     }
 
     pub(crate) fn write_line(&self, line: &[u8]) {
-        self.send_queue.write(|output| output.tail().extend_from_slice(line));
+        self.send_queue
+            .write(|output| output.tail().extend_from_slice(line));
     }
 
     /// Polls the pause, a future that has to finish before the connection's next operation. Returns whether it still lasts. Once it is over, this sends the `PONG` for a `PING` that has waited for it.
     pub(crate) fn poll_paused(&mut self, context: &mut Context<'_>) -> bool {
-        self.pause.take_if(|pause| pause.as_mut().poll(context).is_ready());
+        self.pause
+            .take_if(|pause| pause.as_mut().poll(context).is_ready());
         if self.pause.is_none() && std::mem::take(&mut self.owes_pong) {
             self.pong();
         }
@@ -138,7 +147,10 @@ impl Session {
     /// Executes one NATS operation of the client. An error closes the connection.
     fn execute(&mut self, op: NatsOp<'_>) -> Result<(), CloseReason> {
         // A verbose client gets `+OK` for these at once. For a subscription, it gets one only on success.
-        if matches!(op, NatsOp::Connect(_) | NatsOp::Publish(_) | NatsOp::Unsubscribe(..)) {
+        if matches!(
+            op,
+            NatsOp::Connect(_) | NatsOp::Publish(_) | NatsOp::Unsubscribe(..)
+        ) {
             self.send_ok();
         }
 
@@ -158,7 +170,9 @@ impl Session {
             NatsOp::Connect(_) | NatsOp::Pong | NatsOp::Ok | NatsOp::Info(_) => {}
             NatsOp::Error(_) => return Err(CloseReason::Closed),
             NatsOp::Deliver(..) => {
-                return Err(CloseReason::Error(NatsProtocolError::UnknownOperation.text()));
+                return Err(CloseReason::Error(
+                    NatsProtocolError::UnknownOperation.text(),
+                ));
             }
         }
         Ok(())
@@ -198,8 +212,9 @@ impl Session {
                 self.send_error("Maximum Subscriptions Exceeded");
             }
             Err(OperationError::Denied | OperationError::DeniedReply) => {
-                let group =
-                    queue.map(|queue| format!(" using queue {queue:?}")).unwrap_or_default();
+                let group = queue
+                    .map(|queue| format!(" using queue {queue:?}"))
+                    .unwrap_or_default();
                 self.send_error(&format!(
                     "Permissions Violation for Subscription to {filter:?}{group}"
                 ));

@@ -94,15 +94,25 @@ impl AppendQueue {
             memory: agent.gateway().budget().response_account(),
             fenced_flow: None,
         };
-        AppendQueue { agent, sink, state: Mutex::new(state), drained: Notify::new() }
+        AppendQueue {
+            agent,
+            sink,
+            state: Mutex::new(state),
+            drained: Notify::new(),
+        }
     }
 
     /// Queues a message that the connection may publish, and starts the task that appends the queue if none runs.
     pub(crate) fn push(self: &Arc<AppendQueue>, event: PendingEvent) {
         let mut state = self.state.lock();
         if state.bytes == 0 {
-            let flow = state.fenced_flow.clone().unwrap_or_else(|| self.agent.new_write_flow());
-            self.router().internal_client().spawn(self.clone().run(flow));
+            let flow = state
+                .fenced_flow
+                .clone()
+                .unwrap_or_else(|| self.agent.new_write_flow());
+            self.router()
+                .internal_client()
+                .spawn(self.clone().run(flow));
         }
         state.bytes += event.size();
         state.waiting.push_back(event);
@@ -240,7 +250,8 @@ impl AppendQueue {
             Some(id) => {
                 let key = self.agent.idempotency_key(&[b"nats\n", id].concat(), 0);
                 let write = |deadlines| {
-                    self.agent.append_with_idempotency_key(partition, batch, &key, 0, deadlines)
+                    self.agent
+                        .append_with_idempotency_key(partition, batch, &key, 0, deadlines)
                 };
                 flow.write((&partition.0.name, partition.1), write).await
             }

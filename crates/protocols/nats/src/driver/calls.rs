@@ -47,11 +47,15 @@ impl ServiceRegistry for SubjectRouter {
             |member: &&Subscriber| self.is_eligible_member(member, subject, "", DeliveryKind::Call);
         let is_current = |member: &&Subscriber| Some(member.connection(self.node_id)) == current;
         let unchanged = current.and_then(|worker| {
-            selection.members(None, Some(worker.node), 0).filter(is_current).find(can_work)
+            selection
+                .members(None, Some(worker.node), 0)
+                .filter(is_current)
+                .find(can_work)
         });
         let replacement = || {
-            let mut candidates =
-                selection.members(None, None, self.random_start_index()).filter(can_work);
+            let mut candidates = selection
+                .members(None, None, self.random_start_index())
+                .filter(can_work);
             let first = candidates.next()?;
             [first]
                 .into_iter()
@@ -63,11 +67,14 @@ impl ServiceRegistry for SubjectRouter {
                 })
                 .or(Some(first))
         };
-        unchanged.or_else(replacement).map(|member| member.connection(self.node_id))
+        unchanged
+            .or_else(replacement)
+            .map(|member| member.connection(self.node_id))
     }
 
     fn record_timeout(&self, worker: Peer) {
-        self.worker_timeouts.record_timeout(worker, self.internal_client().router.now());
+        self.worker_timeouts
+            .record_timeout(worker, self.internal_client().router.now());
     }
 }
 
@@ -91,7 +98,14 @@ impl SubjectRouter {
 
     /// The node that leads a shard.
     pub(crate) fn shard_leader(&self, shard_index: i32) -> Option<i32> {
-        Some(self.node().image().topic(ACTORS_TOPIC)?.partition(shard_index)?.leader?.0)
+        Some(
+            self.node()
+                .image()
+                .topic(ACTORS_TOPIC)?
+                .partition(shard_index)?
+                .leader?
+                .0,
+        )
     }
 
     /// Routes an actor call of a local connection to the node that leads the actor's shard (its partition of `__actors`). Replies with an error if that is not possible.
@@ -99,8 +113,11 @@ impl SubjectRouter {
         // A node that wakes from a freeze must not forward calls, because their caller may have made newer ones elsewhere.
         let is_in_cluster =
             !self.node().is_cut_off_from_quorum() && self.node().image().is_alive(self.node().id);
-        let shard_index =
-            if is_in_cluster { self.actors().partition_of(&call.actor) } else { None };
+        let shard_index = if is_in_cluster {
+            self.actors().partition_of(&call.actor)
+        } else {
+            None
+        };
         match shard_index.and_then(|index| Some((index, self.shard_leader(index)?))) {
             Some((shard_index, node)) if node == self.node_id => {
                 self.enqueue_local_call(shard_index, call, batch);
@@ -138,9 +155,10 @@ impl SubjectRouter {
     /// Replies with 503 to an actor call whose shard has no leader that is ready.
     pub(crate) fn reject_call(&self, call: &Call, batch: &mut DeliveryBatch) {
         DropReason::NoLeader.record();
-        if let Some(reply) =
-            call.error_reply(503, "The actor's partition has no leader that can take calls.")
-        {
+        if let Some(reply) = call.error_reply(
+            503,
+            "The actor's partition has no leader that can take calls.",
+        ) {
             self.send_broker_reply(reply.view(), batch);
         }
     }
@@ -178,7 +196,9 @@ impl SubjectRouter {
         response: Option<Message<'_>>,
         batch: &mut DeliveryBatch,
     ) {
-        let Some((_, shard, ticket)) = parse_response_subject(subject) else { return };
+        let Some((_, shard, ticket)) = parse_response_subject(subject) else {
+            return;
+        };
         if shard == TICK {
             return self.complete_tick(worker, ticket, response);
         }
@@ -187,7 +207,8 @@ impl SubjectRouter {
             return;
         };
         // A worker that responds is no longer considered unresponsive.
-        self.worker_timeouts.forget(|peer| peer == worker && response.is_some());
+        self.worker_timeouts
+            .forget(|peer| peer == worker && response.is_some());
         let change = |shard: &mut ActorShard, turn: &mut Turn<'_>| match response {
             Some(response) => shard.handle_response(worker, ticket, &response, turn),
             None => shard.handle_undelivered(worker, ticket, turn),
@@ -197,7 +218,9 @@ impl SubjectRouter {
 
     /// Tells this node's actor shards that the connections for which `is_gone` is true have closed, here or at other nodes. Also fails the periodic calls (ticks) that those connections were running as workers, and forgets their timeouts.
     pub(crate) fn handle_disconnects(&self, is_gone: impl Fn(Peer) -> bool) {
-        self.pending_ticks.lock().retain(|_, (worker, _)| !is_gone(*worker));
+        self.pending_ticks
+            .lock()
+            .retain(|_, (worker, _)| !is_gone(*worker));
         self.worker_timeouts.forget(&is_gone);
         for shard_index in self.actors().leader_partitions() {
             self.update_shard(
@@ -234,11 +257,16 @@ impl SubjectRouter {
                     _ = self.send_data(node, &Signal::Notice(id, message.view()), batch);
                 }
                 Effect::Call(worker, ticket, message) => {
-                    let reply =
-                        format!("{CALL_RESULT_PREFIX}{}.{shard_index}.{ticket}", self.node_id);
+                    let reply = format!(
+                        "{CALL_RESULT_PREFIX}{}.{shard_index}.{ticket}",
+                        self.node_id
+                    );
                     if !self.send_to_worker(
                         worker,
-                        Message { reply: &reply, ..message.view() },
+                        Message {
+                            reply: &reply,
+                            ..message.view()
+                        },
                         batch,
                     ) {
                         let further_effects =

@@ -36,8 +36,15 @@ impl SubjectRouter {
     /// Runs NATS's lame duck mode: warns the clients that this node stops, and closes their connections gradually in the second half of the period, so that they do not all reconnect at once.
     pub(crate) async fn drain_clients(&self, health: NodeHealth) {
         const STEPS: u32 = 20;
-        let all_sinks =
-            || Vec::from_iter(self.table.read().clients.values().map(|client| client.sink.clone()));
+        let all_sinks = || {
+            Vec::from_iter(
+                self.table
+                    .read()
+                    .clients
+                    .values()
+                    .map(|client| client.sink.clone()),
+            )
+        };
         {
             let mut table = self.table.write();
             table.is_shutting_down = true;
@@ -58,9 +65,15 @@ impl SubjectRouter {
 
         for steps_left in (1..=STEPS as usize).rev() {
             let sinks = all_sinks();
-            let count =
-                if steps_left > STEPS as usize / 2 { 0 } else { sinks.len().div_ceil(steps_left) };
-            sinks.iter().take(count).for_each(|sink| sink.notify(NodeEvent::Close));
+            let count = if steps_left > STEPS as usize / 2 {
+                0
+            } else {
+                sinks.len().div_ceil(steps_left)
+            };
+            sinks
+                .iter()
+                .take(count)
+                .for_each(|sink| sink.notify(NodeEvent::Close));
             if !sinks.is_empty() {
                 sleep(step).await;
             }

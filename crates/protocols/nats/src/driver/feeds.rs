@@ -77,10 +77,14 @@ impl SubjectRouter {
         let mut followed_topics = HashSet::new();
         let mut partitions = HashSet::new();
         for (pattern, _) in table.feed_demand.iter().filter(|(_, demand)| **demand > 0) {
-            let Some(Mode::Bound(topic_name)) = table.services.get(pattern) else { continue };
+            let Some(Mode::Bound(topic_name)) = table.services.get(pattern) else {
+                continue;
+            };
             let pattern_and_topic = (pattern.clone(), topic_name.clone());
             let ids = image.topic(topic_name).into_iter().flat_map(|topic| {
-                (0..).take(topic.partitions.len()).map(|index| PartitionId::of(topic, index))
+                (0..)
+                    .take(topic.partitions.len())
+                    .map(|index| PartitionId::of(topic, index))
             });
 
             for id in ids {
@@ -90,7 +94,10 @@ impl SubjectRouter {
                 }) {
                     let progress = FeedProgress {
                         // A topic that was already followed has got a new partition, which is read from offset 0. `None` makes the feed look up the log's end.
-                        position: table.followed_topics.contains(&pattern_and_topic).then_some(0),
+                        position: table
+                            .followed_topics
+                            .contains(&pattern_and_topic)
+                            .then_some(0),
                         epoch: self.internal_client.leader_epoch(id),
                         ..FeedProgress::default()
                     };
@@ -119,8 +126,10 @@ impl SubjectRouter {
     /// Whether all feeds whose pattern overlaps `filter` have found their start offset.
     pub(crate) fn are_feeds_positioned(&self, filter: &str) -> bool {
         let table = self.table.read();
-        let mut overlapping =
-            table.feeds.values().filter(|feed| subjects::overlap(&feed.state.pattern, filter));
+        let mut overlapping = table
+            .feeds
+            .values()
+            .filter(|feed| subjects::overlap(&feed.state.pattern, filter));
         overlapping.all(|feed| feed.state.progress.lock().position.is_some())
     }
 
@@ -158,8 +167,10 @@ impl SubjectRouter {
             (progress.position, progress.epoch)
         };
         let Some(fetch_offset) = fetch_offset else {
-            let log_end =
-                self.internal_client().resolve_offset(feed.partition, Position::End).await?;
+            let log_end = self
+                .internal_client()
+                .resolve_offset(feed.partition, Position::End)
+                .await?;
             let mut progress = feed.progress.lock();
             progress.position = Some(log_end);
             progress.epoch = self.internal_client.leader_epoch(feed.partition);
@@ -175,7 +186,10 @@ impl SubjectRouter {
             // The response may have been lost with a link, so fetch again.
             None => return Ok(()),
             Some(ReadOutcome::Records(fetched, epoch)) => (fetched, epoch),
-            Some(ReadOutcome::Truncated(EpochBoundary { end_offset: log_end, epoch })) => {
+            Some(ReadOutcome::Truncated(EpochBoundary {
+                end_offset: log_end,
+                epoch,
+            })) => {
                 let mut progress = feed.progress.lock();
                 progress.position = Some(fetch_offset.min(log_end));
                 progress.epoch = epoch;
@@ -195,11 +209,21 @@ impl SubjectRouter {
         let mut progress = feed.progress.lock();
 
         // An aborted feed runs until its next wait, and must not deliver meanwhile.
-        if table.feeds.get(&feed.partition).is_some_and(|current| Arc::ptr_eq(&current.state, feed))
+        if table
+            .feeds
+            .get(&feed.partition)
+            .is_some_and(|current| Arc::ptr_eq(&current.state, feed))
         {
             for stored in &fetched.messages {
                 self.with_delivery(feed, stored, |delivery| {
-                    self.fan_out(&table, feed, &mut progress, stored.offset, delivery, &mut batch);
+                    self.fan_out(
+                        &table,
+                        feed,
+                        &mut progress,
+                        stored.offset,
+                        delivery,
+                        &mut batch,
+                    );
                 });
             }
         }
@@ -281,7 +305,10 @@ impl SubjectRouter {
             BuildHasherDefault::<DefaultHasher>::new()
                 .hash_one((subject, member.connection(self.node_id)))
         };
-        let members = table.subject_tree.select(subject).members(Some(group), None, 0);
+        let members = table
+            .subject_tree
+            .select(subject)
+            .members(Some(group), None, 0);
         members
             .filter(|member| self.is_eligible_member(member, subject, topic, DeliveryKind::Message))
             .min_by_key(rank)?
@@ -312,8 +339,10 @@ impl SubjectRouter {
             // Rejoining under the feed's lock ensures that no record is missed or delivered twice.
             let (feed_position, epoch) = {
                 let mut progress = feed.progress.lock();
-                let truncated_at =
-                    progress.lagging.get_mut(&subscription.id).and_then(Option::take);
+                let truncated_at = progress
+                    .lagging
+                    .get_mut(&subscription.id)
+                    .and_then(Option::take);
                 cursor = truncated_at.map_or(cursor, |offset| offset.min(cursor));
                 match progress.position.filter(|feed_position| {
                     cursor < *feed_position && is_feed_running && !subscription.is_exhausted()
@@ -327,8 +356,10 @@ impl SubjectRouter {
             };
 
             let fetch = || async {
-                let _permit =
-                    self.internal_client.acquire_catch_up_permit(feed.partition, cursor).await;
+                let _permit = self
+                    .internal_client
+                    .acquire_catch_up_permit(feed.partition, cursor)
+                    .await;
                 self.internal_client()
                     .read_at_position(feed.partition, (cursor, epoch), Duration::ZERO)
                     .await
@@ -348,8 +379,10 @@ impl SubjectRouter {
                         DropReason::DeletedByRetention.record();
                     }
 
-                    let missed =
-                        read.messages.iter().take_while(|stored| stored.offset < feed_position);
+                    let missed = read
+                        .messages
+                        .iter()
+                        .take_while(|stored| stored.offset < feed_position);
                     cursor = self
                         .deliver_missed(&feed, &subscription, missed)
                         .unwrap_or(read.offset.min(feed_position));

@@ -45,14 +45,18 @@ impl InboxOwners {
 
     /// Counts a subscription to a reply inbox that is added or removed. The first one decides which user owns the inbox.
     pub(crate) fn track_interest(&mut self, interest: &Interest, change: InterestChange) {
-        let Some(inbox) = subjects::inbox_of(&interest.filter) else { return };
+        let Some(inbox) = subjects::inbox_of(&interest.filter) else {
+            return;
+        };
         let is_added = change == InterestChange::Added;
         match self.subscribed.get_mut(inbox) {
             Some((_, count)) if is_added => *count += 1,
             Some((_, count @ 2..)) => *count -= 1,
             Some(_) => self.release(inbox, interest),
             None if is_added => {
-                _ = self.subscribed.insert(inbox.into(), (interest.identity.principal.clone(), 1));
+                _ = self
+                    .subscribed
+                    .insert(inbox.into(), (interest.identity.principal.clone(), 1));
             }
             None => {}
         }
@@ -69,7 +73,9 @@ impl InboxOwners {
 
     /// Keeps a reply inbox reserved for its user after its last subscription is gone, so that no other user can take it over. Does nothing more if the user has too many reserved, or the name is too long to keep.
     fn release(&mut self, inbox: &str, last_interest: &Interest) {
-        let Some((inbox, (principal, _))) = self.subscribed.remove_entry(inbox) else { return };
+        let Some((inbox, (principal, _))) = self.subscribed.remove_entry(inbox) else {
+            return;
+        };
         // A filter without a wildcard is the inbox of a single request. There are many of those, so they get only half of the limit, and leave the rest to a client's long-lived wildcard inbox.
         let reserved_max = if subjects::is_valid_subject(&last_interest.filter) {
             RESERVED_PER_USER_MAX / 2

@@ -34,33 +34,41 @@ impl Inspect for SubjectInspector {
         Box::pin(async move {
             let now_ms = inspector.internal_client.now_ms();
             let mut services = BTreeMap::<String, ReaderBacklog>::new();
-            inspector.internal_client.drivers.for_each_machine(|HostedActors { shard, .. }| {
-                for (service, due_ms, is_running) in
-                    includes_all.then(|| shard.reminders()).into_iter().flatten()
-                {
-                    if !services.contains_key(service) {
-                        services.insert(
-                            service.to_owned(),
-                            ReaderBacklog::new(
-                                "reminders",
-                                service,
-                                None,
-                                RequiredPermission::Cluster,
-                            ),
-                        );
-                    }
+            inspector
+                .internal_client
+                .drivers
+                .for_each_machine(|HostedActors { shard, .. }| {
+                    for (service, due_ms, is_running) in includes_all
+                        .then(|| shard.reminders())
+                        .into_iter()
+                        .flatten()
+                    {
+                        if !services.contains_key(service) {
+                            services.insert(
+                                service.to_owned(),
+                                ReaderBacklog::new(
+                                    "reminders",
+                                    service,
+                                    None,
+                                    RequiredPermission::Cluster,
+                                ),
+                            );
+                        }
 
-                    let Some(ReaderBacklog { backlog, .. }) = services.get_mut(service) else {
-                        continue;
-                    };
-                    let is_due = due_ms <= now_ms;
-                    *backlog.in_flight.get_or_insert(0) += i64::from(is_running);
-                    *backlog.waiting.get_or_insert(0) += i64::from(is_due && !is_running);
-                    backlog.delayed += i64::from(!is_due && !is_running);
-                    backlog.oldest =
-                        backlog.oldest.into_iter().chain(is_due.then_some(due_ms)).min();
-                }
-            });
+                        let Some(ReaderBacklog { backlog, .. }) = services.get_mut(service) else {
+                            continue;
+                        };
+                        let is_due = due_ms <= now_ms;
+                        *backlog.in_flight.get_or_insert(0) += i64::from(is_running);
+                        *backlog.waiting.get_or_insert(0) += i64::from(is_due && !is_running);
+                        backlog.delayed += i64::from(!is_due && !is_running);
+                        backlog.oldest = backlog
+                            .oldest
+                            .into_iter()
+                            .chain(is_due.then_some(due_ms))
+                            .min();
+                    }
+                });
             services.into_values().collect()
         })
     }
@@ -70,17 +78,28 @@ impl Inspect for SubjectInspector {
         let subject = query.resource().nats_filter()?;
         if query.action == Action::Read && needs_no_read_permission(subject) {
             let reason = "inboxes and notices need no ACL, and reach only their own user".into();
-            return Some(PermissionDecision { allowed: true, reason });
+            return Some(PermissionDecision {
+                allowed: true,
+                reason,
+            });
         }
 
         let image = gateway.image();
         // A worker's permission is about the service, and not about the topic of its events.
         let is_worker_permission = query.action == Action::Alter;
-        let topic = if is_worker_permission { "" } else { image.services().topic_of(subject) };
+        let topic = if is_worker_permission {
+            ""
+        } else {
+            image.services().topic_of(subject)
+        };
         Some(
             gateway
                 .guard()
-                .explain_nats_subject(query.principal_and_address(), query.action, (subject, topic))
+                .explain_nats_subject(
+                    query.principal_and_address(),
+                    query.action,
+                    (subject, topic),
+                )
                 .into(),
         )
     }
@@ -97,7 +116,11 @@ impl SubjectInspector {
             subjects::is_valid_filter(text)
                 && !text.split('.').any(|token| token == "*" || token == ">")
         };
-        let subject = query.to.as_deref().or(query.key.as_deref()).filter(is_subject);
+        let subject = query
+            .to
+            .as_deref()
+            .or(query.key.as_deref())
+            .filter(is_subject);
         let subject =
             subject.ok_or_else(|| Kind::Invalid.error("Give a subject without * and >."))?;
         agent.require(Action::Describe, Resource::CLUSTER)?;
@@ -136,8 +159,14 @@ impl SubjectInspector {
 
             // A client needs only the name of an inbox to send to it, so the view hides that name.
             let identity = member.identity();
-            let filter = if subjects::inbox_of(filter).is_some() { "_INBOX" } else { filter };
-            let may_read = self.0.may_read(identity, subject, table.services.topic_of(subject));
+            let filter = if subjects::inbox_of(filter).is_some() {
+                "_INBOX"
+            } else {
+                filter
+            };
+            let may_read = self
+                .0
+                .may_read(identity, subject, table.services.topic_of(subject));
             let reason = match queue {
                 _ if !may_read => {
                     format!("its filter '{filter}' matches, but it may not read the subject")
@@ -164,23 +193,32 @@ impl SubjectInspector {
             ));
         }
 
-        let remote_interests = table.remote_nodes.values().flat_map(|node| node.interests.values());
-        let near_misses =
-            table.local_interests.values().chain(remote_interests).filter(|interest| {
+        let remote_interests = table
+            .remote_nodes
+            .values()
+            .flat_map(|node| node.interests.values());
+        let near_misses = table
+            .local_interests
+            .values()
+            .chain(remote_interests)
+            .filter(|interest| {
                 insight::route::is_near_miss(&interest.filter, subject, '.')
                     && subjects::inbox_of(&interest.filter).is_none()
                     && !subjects::covers(&interest.filter, subject)
             });
-        plan.steps.extend(near_misses.take(NEAR_MISSES_MAX).map(|interest| {
-            let identity =
-                format!("{} at {}", interest.identity.principal, interest.identity.address);
-            RouteStep::new(
-                "subscriber",
-                &identity,
-                RouteOutcome::Misses,
-                format!("its filter '{}' does not match", interest.filter),
-            )
-        }));
+        plan.steps
+            .extend(near_misses.take(NEAR_MISSES_MAX).map(|interest| {
+                let identity = format!(
+                    "{} at {}",
+                    interest.identity.principal, interest.identity.address
+                );
+                RouteStep::new(
+                    "subscriber",
+                    &identity,
+                    RouteOutcome::Misses,
+                    format!("its filter '{}' does not match", interest.filter),
+                )
+            }));
         Ok(plan)
     }
 }

@@ -92,7 +92,10 @@ impl SubjectRouter {
                     .remote_nodes
                     .get(&from)
                     .is_some_and(|node| node.version.is_some());
-                self.send_control(from, &Signal::Response(id, NodeResponse::Confirmed(is_in_sync)));
+                self.send_control(
+                    from,
+                    &Signal::Response(id, NodeResponse::Confirmed(is_in_sync)),
+                );
             }
             Signal::Request(id, request) => {
                 let router = self.clone();
@@ -104,7 +107,12 @@ impl SubjectRouter {
                 });
             }
             Signal::Response(id, response) => {
-                drop(self.pending_requests.lock().remove(&id).map(|sender| sender.send(response)));
+                drop(
+                    self.pending_requests
+                        .lock()
+                        .remove(&id)
+                        .map(|sender| sender.send(response)),
+                );
             }
         }
     }
@@ -137,7 +145,9 @@ impl SubjectRouter {
 
     /// Removes a local interest, and tells all other nodes.
     pub(crate) fn withdraw_interest(self: &Arc<SubjectRouter>, table: &mut RoutingTable, id: u64) {
-        let Some(interest) = table.local_interests.remove(&id) else { return };
+        let Some(interest) = table.local_interests.remove(&id) else {
+            return;
+        };
         table.version += 1;
         table
             .remote_nodes
@@ -162,7 +172,10 @@ impl SubjectRouter {
     /// Changes where clients reach this node.
     pub(crate) fn set_address(&self, table: &mut RoutingTable, address: Option<String>) {
         table.advertised_address = address;
-        table.remote_nodes.keys().for_each(|node| self.send_snapshot(table, *node));
+        table
+            .remote_nodes
+            .keys()
+            .for_each(|node| self.send_snapshot(table, *node));
     }
 
     /// Waits until all live nodes know this node's current subscriptions, and resends them to a node that does not. A node that does not confirm within `FLUSH_WAIT` is marked as unresponsive, and later flushes skip it.
@@ -242,11 +255,22 @@ impl SubjectRouter {
         request: NodeRequest,
     ) -> Vec<NodeResponse> {
         self.apply_metadata();
-        let nodes =
-            Vec::from_iter(self.table.read().remote_nodes.keys().copied().chain([self.node_id]));
-        let calls =
-            nodes.into_iter().map(|node| self.call_node(node, request.clone(), SPREAD_WAIT));
-        join_all(Vec::from_iter(calls)).await.into_iter().flatten().collect()
+        let nodes = Vec::from_iter(
+            self.table
+                .read()
+                .remote_nodes
+                .keys()
+                .copied()
+                .chain([self.node_id]),
+        );
+        let calls = nodes
+            .into_iter()
+            .map(|node| self.call_node(node, request.clone(), SPREAD_WAIT));
+        join_all(Vec::from_iter(calls))
+            .await
+            .into_iter()
+            .flatten()
+            .collect()
     }
 
     /// Sends a request to a node. Returns a guard that forgets the request on drop, and the receiver of the response.
@@ -280,13 +304,22 @@ impl SubjectRouter {
                 .broker(NodeId(**node))
                 .is_none_or(|broker| broker.fenced || broker.incarnation != remote_node.incarnation)
         };
-        let lost_nodes =
-            Vec::from_iter(table.remote_nodes.iter().filter(is_lost).map(|(node, _)| *node));
+        let lost_nodes = Vec::from_iter(
+            table
+                .remote_nodes
+                .iter()
+                .filter(is_lost)
+                .map(|(node, _)| *node),
+        );
 
         for node in &lost_nodes {
             self.remove_node_interests(table, *node);
             // Clients need a new `INFO` without that node's address.
-            if table.remote_nodes.remove(node).is_some_and(|node| node.address.is_some()) {
+            if table
+                .remote_nodes
+                .remove(node)
+                .is_some_and(|node| node.address.is_some())
+            {
                 table
                     .clients
                     .values()
@@ -294,10 +327,16 @@ impl SubjectRouter {
             }
         }
 
-        for node in image.brokers().filter(|broker| !broker.fenced && broker.id.0 != self.node_id) {
+        for node in image
+            .brokers()
+            .filter(|broker| !broker.fenced && broker.id.0 != self.node_id)
+        {
             table.remote_nodes.entry(node.id.0).or_insert_with(|| {
                 self.send_control(node.id.0, &Signal::RequestSnapshot);
-                RemoteNode { incarnation: node.incarnation, ..RemoteNode::default() }
+                RemoteNode {
+                    incarnation: node.incarnation,
+                    ..RemoteNode::default()
+                }
             });
         }
         lost_nodes
@@ -324,13 +363,18 @@ impl SubjectRouter {
         address: Option<String>,
     ) {
         let mut table = self.table.write();
-        let Some(remote_node) = table.remote_nodes.get_mut(&node) else { return };
+        let Some(remote_node) = table.remote_nodes.get_mut(&node) else {
+            return;
+        };
         let previous_version = remote_node.version.replace(version);
         let is_unchanged = previous_version == Some(version);
         remote_node.is_unresponsive = false;
         if remote_node.address != address {
             remote_node.address = address;
-            table.clients.values().for_each(|client| client.sink.notify(NodeEvent::ClusterChanged));
+            table
+                .clients
+                .values()
+                .for_each(|client| client.sink.notify(NodeEvent::ClusterChanged));
         }
         if !is_unchanged {
             self.remove_node_interests(&mut table, node);
@@ -351,7 +395,9 @@ impl SubjectRouter {
         apply: impl FnOnce(&mut RoutingTable),
     ) {
         let mut table = self.table.write();
-        let Some(remote_node) = table.remote_nodes.get_mut(&node) else { return };
+        let Some(remote_node) = table.remote_nodes.get_mut(&node) else {
+            return;
+        };
         let last_version = remote_node.version;
         let was_unresponsive = std::mem::take(&mut remote_node.is_unresponsive);
         let is_in_sequence = last_version.is_some_and(|previous| previous + increment == version);
@@ -372,7 +418,9 @@ impl SubjectRouter {
             .remote_nodes
             .get(&node)
             .map(|remote_node| Vec::from_iter(remote_node.interests.keys().copied()));
-        ids.into_iter().flatten().for_each(|id| self.remove_remote_interest(table, node, id));
+        ids.into_iter()
+            .flatten()
+            .for_each(|id| self.remove_remote_interest(table, node, id));
     }
 
     /// Adds an interest (a subscription) of another node, so that matching messages are routed there. With authentication on, it also tracks who owns a reply inbox.
@@ -386,7 +434,9 @@ impl SubjectRouter {
             member,
         );
         if !self.auth().is_auth_disabled() {
-            table.inbox_owners.track_interest(&interest, InterestChange::Added);
+            table
+                .inbox_owners
+                .track_interest(&interest, InterestChange::Added);
         }
         table
             .remote_nodes
@@ -406,7 +456,9 @@ impl SubjectRouter {
                 interest.queue.as_deref(),
                 Peer { node, id },
             );
-            table.inbox_owners.track_interest(&interest, InterestChange::Removed);
+            table
+                .inbox_owners
+                .track_interest(&interest, InterestChange::Removed);
         }
     }
 }

@@ -23,13 +23,18 @@ impl SubjectRouter {
             // Only a node's request to itself gets here, and it knows its own subscriptions.
             NodeRequest::HasInterestVersion(_) => NodeResponse::Confirmed(true),
             NodeRequest::AwaitMetadataVersion(version) => NodeResponse::Confirmed(
-                timeout(SPREAD_WAIT, self.wait_for_metadata_version(version)).await.is_some(),
+                timeout(SPREAD_WAIT, self.wait_for_metadata_version(version))
+                    .await
+                    .is_some(),
             ),
             NodeRequest::ServiceStats => {
                 let stats = self.service_stats();
                 let counters = self.service_counters.lock();
                 let rate = |pattern: &str| {
-                    counters.rates.get(pattern).map_or([0.0; 2], |(_, rates)| *rates)
+                    counters
+                        .rates
+                        .get(pattern)
+                        .map_or([0.0; 2], |(_, rates)| *rates)
                 };
                 NodeResponse::ServiceStats(
                     stats
@@ -71,15 +76,24 @@ impl SubjectRouter {
 
     /// Returns once this node routes by this version of the cluster metadata, follows the topics that its subscribers need, and has loaded the actor shards that it leads.
     async fn wait_for_metadata_version(self: &Arc<SubjectRouter>, version: u64) {
-        let _ =
-            self.node().applied_version.subscribe().wait_for(|applied| *applied >= version).await;
+        let _ = self
+            .node()
+            .applied_version
+            .subscribe()
+            .wait_for(|applied| *applied >= version)
+            .await;
         self.apply_metadata();
         // The filter `>` matches all subjects.
         self.wait_for_feed_positions(">").await;
         // An empty change succeeds exactly if the shard is ready.
-        while self.actors().leader_partitions().into_iter().any(|shard_index| {
-            !self.update_shard(shard_index, |_, _| {}, &mut DeliveryBatch::default())
-        }) {
+        while self
+            .actors()
+            .leader_partitions()
+            .into_iter()
+            .any(|shard_index| {
+                !self.update_shard(shard_index, |_, _| {}, &mut DeliveryBatch::default())
+            })
+        {
             sleep(Duration::from_millis(2)).await;
         }
     }
@@ -92,14 +106,24 @@ impl SubjectRouter {
             *sum = *sum + stats;
         };
         self.actors().for_each_shard(|shard| {
-            shard.stats().for_each(|(pattern, stats)| add(pattern, stats));
+            shard
+                .stats()
+                .for_each(|(pattern, stats)| add(pattern, stats));
         });
 
         let table = self.table.read();
-        for timer in
-            table.timers.values().filter(|timer| self.owns_timer(&table, &timer.state.subject))
+        for timer in table
+            .timers
+            .values()
+            .filter(|timer| self.owns_timer(&table, &timer.state.subject))
         {
-            add(&timer.state.pattern, ServiceStats { live: 1, ..ServiceStats::default() });
+            add(
+                &timer.state.pattern,
+                ServiceStats {
+                    live: 1,
+                    ..ServiceStats::default()
+                },
+            );
         }
         totals
     }

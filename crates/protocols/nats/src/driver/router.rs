@@ -66,7 +66,10 @@ impl SubjectRouter {
         let node_id = node.id.0;
         // The shift leaves the counters room to grow without overflowing.
         let first_id = node.env.random.next_u64() >> 16;
-        let table = RwLock::new(RoutingTable { version: first_id, ..RoutingTable::default() });
+        let table = RwLock::new(RoutingTable {
+            version: first_id,
+            ..RoutingTable::default()
+        });
         SubjectRouter {
             actor_shards: ActorShards::new(internal_client.replicas.node.clone()),
             internal_client,
@@ -101,12 +104,18 @@ impl SubjectRouter {
     }
 
     pub(crate) fn local_peer(&self, id: u64) -> Peer {
-        Peer { node: self.node_id, id }
+        Peer {
+            node: self.node_id,
+            id,
+        }
     }
 
     /// Sends a control signal to a node, also if the link is overloaded.
     pub(crate) fn send_control(&self, node: i32, signal: &Signal<'_>) {
-        let _ = self.internal_client().router.send_signal(NodeId(node), signal, false);
+        let _ = self
+            .internal_client()
+            .router
+            .send_signal(NodeId(node), signal, false);
     }
 
     /// Sends a signal that carries a client's message to another node, unless the link is overloaded. Returns whether it was sent. A long queue on the link marks the batch as congested, which slows the publisher down.
@@ -116,7 +125,10 @@ impl SubjectRouter {
         signal: &Signal<'_>,
         batch: &mut DeliveryBatch,
     ) -> bool {
-        let queued_bytes = self.internal_client().router.send_signal(NodeId(node), signal, true);
+        let queued_bytes = self
+            .internal_client()
+            .router
+            .send_signal(NodeId(node), signal, true);
         batch.is_congested |= queued_bytes.is_none_or(|bytes| bytes > CROWDED_LINK_BYTES);
         if queued_bytes.is_none() {
             DropReason::Overloaded.record();
@@ -129,7 +141,12 @@ impl SubjectRouter {
     pub(crate) fn record_calls(&self, pattern: &Arc<str>, calls: u64, errors: u64) {
         let mut counters = self.service_counters.lock();
         let stats = counters.stats.entry(pattern.clone()).or_default();
-        *stats = *stats + ServiceStats { calls, errors, ..ServiceStats::default() };
+        *stats = *stats
+            + ServiceStats {
+                calls,
+                errors,
+                ..ServiceStats::default()
+            };
     }
 
     /// The router's background task. Applies changes of the cluster metadata and the ACLs, and once per `BEAT_PERIOD` sends heartbeats and cleans up. It sleeps until a client or another node uses subjects.
@@ -187,7 +204,9 @@ impl SubjectRouter {
     pub(crate) fn apply_metadata(self: &Arc<SubjectRouter>) {
         let image = self.node().image();
         let is_current = |table: &RoutingTable| {
-            table.metadata_version.is_some_and(|version| version >= image.version())
+            table
+                .metadata_version
+                .is_some_and(|version| version >= image.version())
         };
         if is_current(&self.table.read()) {
             return;

@@ -135,15 +135,18 @@ impl SubjectRouter {
         }
         // The table is only read-locked here, so the subscription is removed later.
         if delivered_count == max_messages {
-            self.exhausted_subscriptions.lock().push(subscription.clone());
+            self.exhausted_subscriptions
+                .lock()
+                .push(subscription.clone());
             self.has_exhausted.store(true, Relaxed);
         }
 
         let client = &subscription.client;
         let message = &delivery.message;
         if !self.auth().is_auth_disabled() {
-            let reply_subjects =
-                [message.reply].into_iter().chain(callback_subjects(message).flatten());
+            let reply_subjects = [message.reply]
+                .into_iter()
+                .chain(callback_subjects(message).flatten());
             for inbox in reply_subjects.filter(|subject| subjects::inbox_of(subject).is_some()) {
                 client.grant_reply(inbox);
             }
@@ -189,8 +192,9 @@ impl SubjectRouter {
         let mut is_received = false;
         let mut excluded = None;
         if let Audience::All(publisher) = audience {
-            excluded =
-                publisher.filter(|publisher| !publisher.has_echo).map(|publisher| publisher.id);
+            excluded = publisher
+                .filter(|publisher| !publisher.has_echo)
+                .map(|publisher| publisher.id);
             is_received = self.deliver_to_ungrouped(&selection, &delivery, excluded, batch);
             if !table.remote_nodes.is_empty() {
                 for node in selection.ungrouped().filter_map(Subscriber::remote_node) {
@@ -237,9 +241,19 @@ impl SubjectRouter {
             self.deliver_to_ungrouped(&selection, &delivery, None, batch);
         }
 
-        let eligibility = Eligibility { excluded: None, kind };
+        let eligibility = Eligibility {
+            excluded: None,
+            kind,
+        };
         for group in &forwarded.groups {
-            self.deliver_to_group(&selection, group, &delivery, eligibility, &mut targets, batch);
+            self.deliver_to_group(
+                &selection,
+                group,
+                &delivery,
+                eligibility,
+                &mut targets,
+                batch,
+            );
         }
 
         // A group's last member here may have left meanwhile, as in a drain. The message is then passed on, but only once.
@@ -269,8 +283,9 @@ impl SubjectRouter {
     ) -> bool {
         let selection = table.subject_tree.select(message.subject);
         let delivery = Delivery::new(message, &self.budget);
-        let subscribers =
-            selection.members(None, Some(self.node_id), 0).chain(selection.ungrouped());
+        let subscribers = selection
+            .members(None, Some(self.node_id), 0)
+            .chain(selection.ungrouped());
         let of_connection = subscribers.filter(|member| {
             member.connection(self.node_id) == self.local_peer(connection_id) && accepts(member)
         });
@@ -298,8 +313,9 @@ impl SubjectRouter {
             self.is_eligible_member(member, delivery.message.subject, "", kind)
         };
 
-        let local =
-            selection.members(Some(group), Some(self.node_id), start_index).filter(is_eligible);
+        let local = selection
+            .members(Some(group), Some(self.node_id), start_index)
+            .filter(is_eligible);
         for subscription in local.filter_map(Subscriber::as_local) {
             if Some(subscription.client.id) != excluded
                 && self.deliver(subscription, delivery, batch).is_some()
@@ -308,7 +324,9 @@ impl SubjectRouter {
             }
         }
 
-        let mut all_members = selection.members(Some(group), None, start_index).filter(is_eligible);
+        let mut all_members = selection
+            .members(Some(group), None, start_index)
+            .filter(is_eligible);
         if let Some(node) = all_members.find_map(Subscriber::remote_node) {
             target_for_node(targets, node).groups.push(group);
         }
@@ -333,7 +351,12 @@ impl SubjectRouter {
     ) -> bool {
         let is_second_leg = leg == ForwardLeg::Second;
         let mut is_sent = false;
-        for ForwardTarget { node, includes_ungrouped, groups } in targets {
+        for ForwardTarget {
+            node,
+            includes_ungrouped,
+            groups,
+        } in targets
+        {
             batch.bytes += DELIVERY_OVERHEAD_BYTES + message.payload.len();
             is_sent |= self.send_data(
                 node,
@@ -355,10 +378,17 @@ fn target_for_node<'h, 'a>(
     targets: &'h mut ForwardTargets<'a>,
     node: i32,
 ) -> &'h mut ForwardTarget<'a> {
-    let index = targets.iter().position(|target| target.node == node).unwrap_or_else(|| {
-        targets.push(ForwardTarget { node, includes_ungrouped: false, groups: Vec::new() });
-        targets.len() - 1
-    });
+    let index = targets
+        .iter()
+        .position(|target| target.node == node)
+        .unwrap_or_else(|| {
+            targets.push(ForwardTarget {
+                node,
+                includes_ungrouped: false,
+                groups: Vec::new(),
+            });
+            targets.len() - 1
+        });
     &mut targets[index]
 }
 

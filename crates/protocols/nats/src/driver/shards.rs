@@ -33,7 +33,10 @@ pub struct ActorShards {
 }
 
 /// The jobs, and the last effects of shards that have ended.
-type Queues = (mpsc::UnboundedReceiver<DueTask<ShardJob>>, mpsc::UnboundedReceiver<Vec<Effect>>);
+type Queues = (
+    mpsc::UnboundedReceiver<DueTask<ShardJob>>,
+    mpsc::UnboundedReceiver<Vec<Effect>>,
+);
 
 /// What a shard wants done.
 #[derive(Debug)]
@@ -76,7 +79,11 @@ impl ActorShards {
     /// The partitions that this node leads.
     #[must_use]
     pub fn leader_partitions(&self) -> Vec<i32> {
-        self.coordinator.shards().iter().map(|shard| shard.partition().id().index).collect()
+        self.coordinator
+            .shards()
+            .iter()
+            .map(|shard| shard.partition().id().index)
+            .collect()
     }
 
     /// Calls `visit` with each shard that is loaded.
@@ -103,41 +110,51 @@ impl ActorShards {
         let leader_epoch = shard.epoch().0;
         let is_leadership_confirmed = self.coordinator.is_confirmed_leader(&shard);
         let mut immediate_effects = None;
-        self.coordinator.update_machine(&shard, |hosted, now, Timestamp(wall_ms)| {
-            let now_ms = now.as_millis().try_into().unwrap_or(i64::MAX);
-            let mut turn = Turn {
-                now_ms,
-                wall_ms,
-                leader_epoch,
-                limits,
-                registry,
-                effects: Effects::default(),
-            };
-            change(&mut hosted.shard, &mut turn);
+        self.coordinator
+            .update_machine(&shard, |hosted, now, Timestamp(wall_ms)| {
+                let now_ms = now.as_millis().try_into().unwrap_or(i64::MAX);
+                let mut turn = Turn {
+                    now_ms,
+                    wall_ms,
+                    leader_epoch,
+                    limits,
+                    registry,
+                    effects: Effects::default(),
+                };
+                change(&mut hosted.shard, &mut turn);
 
-            let due_ms = hosted
-                .shard
-                .next_tick_delay_ms(now_ms, wall_ms)
-                .map(|ms| now_ms.saturating_add(ms.max(0)));
-            hosted.next_tick_at = due_ms.map(|ms| Duration::from_millis(ms.unsigned_abs()));
-            let Effects { records, mut immediate, mut after_commit, limit_violations } =
-                turn.effects;
-            if !is_leadership_confirmed {
-                // Another node may run these actors by now. So a reply waits, like a durable one, until that is ruled out.
-                after_commit
-                    .extend(immediate.extract_if(.., |effect| matches!(effect, Effect::Reply(_))));
-            }
-            for limit in &limit_violations {
-                broker::refusals::record_limit_hit("nats", limit);
-            }
-            immediate_effects = Some(immediate);
-            let records =
-                records.into_iter().map(|(key, value)| CoordinatorRecord { key, value }).collect();
-            Step {
-                records,
-                ..barrier_step((!after_commit.is_empty()).then_some(ShardJob::Send(after_commit)))
-            }
-        });
+                let due_ms = hosted
+                    .shard
+                    .next_tick_delay_ms(now_ms, wall_ms)
+                    .map(|ms| now_ms.saturating_add(ms.max(0)));
+                hosted.next_tick_at = due_ms.map(|ms| Duration::from_millis(ms.unsigned_abs()));
+                let Effects {
+                    records,
+                    mut immediate,
+                    mut after_commit,
+                    limit_violations,
+                } = turn.effects;
+                if !is_leadership_confirmed {
+                    // Another node may run these actors by now. So a reply waits, like a durable one, until that is ruled out.
+                    after_commit.extend(
+                        immediate.extract_if(.., |effect| matches!(effect, Effect::Reply(_))),
+                    );
+                }
+                for limit in &limit_violations {
+                    broker::refusals::record_limit_hit("nats", limit);
+                }
+                immediate_effects = Some(immediate);
+                let records = records
+                    .into_iter()
+                    .map(|(key, value)| CoordinatorRecord { key, value })
+                    .collect();
+                Step {
+                    records,
+                    ..barrier_step(
+                        (!after_commit.is_empty()).then_some(ShardJob::Send(after_commit)),
+                    )
+                }
+            });
         immediate_effects
     }
 
@@ -165,12 +182,19 @@ impl ActorShards {
 
             // The effects of one shard that arrive together wait for one commit.
             let mut by_shard = BTreeMap::<_, (Offset, Vec<Effect>)>::new();
-            for DueTask { shard, epoch, after_offset: commit_offset, task } in due_tasks.drain(..) {
+            for DueTask {
+                shard,
+                epoch,
+                after_offset: commit_offset,
+                task,
+            } in due_tasks.drain(..)
+            {
                 match task {
                     ShardJob::Tick => run_job(shard, ShardJob::Tick),
                     ShardJob::Send(effects) => {
-                        let (end, merged) =
-                            by_shard.entry((shard, epoch)).or_insert((commit_offset, Vec::new()));
+                        let (end, merged) = by_shard
+                            .entry((shard, epoch))
+                            .or_insert((commit_offset, Vec::new()));
                         *end = commit_offset.max(*end);
                         merged.extend(effects);
                     }
@@ -198,7 +222,9 @@ impl ActorShards {
         while let Some(shard) = self.shard_in_epoch(shard_index, epoch) {
             // A call that changes nothing writes no record, so only `confirm_leadership` notices that another node has taken over. A failed wait is retried, because the records stay in the log and may still be committed.
             if self.coordinator.confirm_leadership(&shard).await
-                && wait_for_acks(shard.partition(), commit_offset, epoch).await.is_ok()
+                && wait_for_acks(shard.partition(), commit_offset, epoch)
+                    .await
+                    .is_ok()
                 && !self.node.is_cut_off_from_quorum()
             {
                 if self.shard_in_epoch(shard_index, epoch).is_none() {
@@ -217,13 +243,18 @@ impl ActorShards {
         shard_index: i32,
         epoch: LeaderEpoch,
     ) -> Option<Arc<coordinator::Shard<HostedActors>>> {
-        self.coordinator.shard(shard_index).filter(|shard| shard.epoch() == epoch)
+        self.coordinator
+            .shard(shard_index)
+            .filter(|shard| shard.epoch() == epoch)
     }
 
     /// The limits of one shard, which gets an equal part of the configured totals.
     fn shard_limits(&self) -> Limits {
         let config = self.node.config();
-        let shards = self.coordinator.partition_count().map_or(1, |count| count.max(1) as usize);
+        let shards = self
+            .coordinator
+            .partition_count()
+            .map_or(1, |count| count.max(1) as usize);
         Limits {
             actors: config.nats.actors_max.div_ceil(shards),
             stored_bytes: config.nats.state_bytes_max / shards,
@@ -258,7 +289,11 @@ impl Machine for HostedActors {
     type Task = ShardJob;
 
     fn create(last_effects: Self::Config) -> HostedActors {
-        HostedActors { shard: ActorShard::default(), next_tick_at: None, last_effects }
+        HostedActors {
+            shard: ActorShard::default(),
+            next_tick_at: None,
+            last_effects,
+        }
     }
 
     fn replay(&mut self, key: &[u8], value: Option<&[u8]>, _: Option<ProducerId>) {
@@ -277,7 +312,10 @@ impl Machine for HostedActors {
         token: RequestToken,
         (): (),
     ) -> Step<Self> {
-        Step { replies: vec![(token, true)], ..barrier_step(None) }
+        Step {
+            replies: vec![(token, true)],
+            ..barrier_step(None)
+        }
     }
 
     fn deadline(&self) -> Option<Duration> {

@@ -92,8 +92,13 @@ impl Drop for DeliveryBatch {
 impl<'a> Delivery<'a> {
     pub(crate) fn new(message: Message<'a>, budget: &Budget) -> Delivery<'a> {
         let shared_payload = (message.payload.len() > SHARED_PAYLOAD_BYTES).then(|| {
-            budget.deliveries().charge_until_dropped(Bytes::copy_from_slice(message.payload))
+            budget
+                .deliveries()
+                .charge_until_dropped(Bytes::copy_from_slice(message.payload))
         });
-        Delivery { message, shared_payload }
+        Delivery {
+            message,
+            shared_payload,
+        }
     }
 }

@@ -35,13 +35,20 @@ pub(crate) fn serve_state_requests(internal_client: &std::sync::Arc<InternalClie
         internal_client,
         |internal_client, ActorStateRequest(id)| async move {
             let mut actor = ActorState::default();
-            internal_client.drivers.for_each_machine(|HostedActors { shard, .. }| {
-                // At most one of the shards has this actor.
-                actor.state = actor.state.take().or(shard.state_of(&id).map(<[u8]>::to_vec));
-                actor.reminders.extend(
-                    shard.reminders_of(&id).map(|(name, due_ms)| (name.to_owned(), due_ms)),
-                );
-            });
+            internal_client
+                .drivers
+                .for_each_machine(|HostedActors { shard, .. }| {
+                    // At most one of the shards has this actor.
+                    actor.state = actor
+                        .state
+                        .take()
+                        .or(shard.state_of(&id).map(<[u8]>::to_vec));
+                    actor.reminders.extend(
+                        shard
+                            .reminders_of(&id)
+                            .map(|(name, due_ms)| (name.to_owned(), due_ms)),
+                    );
+                });
             Ok(actor)
         },
     );
@@ -64,15 +71,23 @@ impl NatsAgent {
 
         let request =
             ActorStateRequest(id.ok_or_else(|| not_found("keyed or serial service for", subject))?);
-        let shards = image.topic(ACTORS_TOPIC).into_iter().flat_map(|topic| &topic.partitions);
+        let shards = image
+            .topic(ACTORS_TOPIC)
+            .into_iter()
+            .flat_map(|topic| &topic.partitions);
         let leaders: Option<std::collections::BTreeSet<_>> =
             shards.map(|partition| partition.leader).collect();
         let leaders =
             leaders.ok_or_else(|| unavailable("A partition of __actors has no leader."))?;
         let calls = try_join_all(Vec::from_iter(
-            leaders.into_iter().map(|leader| router.call_node(leader, &request, NODE_TIMEOUT)),
+            leaders
+                .into_iter()
+                .map(|leader| router.call_node(leader, &request, NODE_TIMEOUT)),
         ));
         let responses = calls.await?;
-        Ok(responses.into_iter().find(|state| *state != ActorState::default()).unwrap_or_default())
+        Ok(responses
+            .into_iter()
+            .find(|state| *state != ActorState::default())
+            .unwrap_or_default())
     }
 }

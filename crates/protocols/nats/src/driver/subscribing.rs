@@ -25,7 +25,14 @@ impl SubjectRouter {
         self.remove_exhausted();
         let subscription = Arc::new(subscription);
         let mut table = self.table.write();
-        let Subscription { id, client, sid, filter, queue, .. } = &*subscription;
+        let Subscription {
+            id,
+            client,
+            sid,
+            filter,
+            queue,
+            ..
+        } = &*subscription;
         let (count, is_sid_in_use) = {
             let subscriptions = client.subscriptions.lock();
             (subscriptions.len(), subscriptions.contains_key(sid))
@@ -33,7 +40,10 @@ impl SubjectRouter {
         if is_sid_in_use {
             return Ok(());
         }
-        if table.inbox_owners.is_owned_by_other(filter, &client.identity) {
+        if table
+            .inbox_owners
+            .is_owned_by_other(filter, &client.identity)
+        {
             return Err(OperationError::Denied);
         }
 
@@ -44,7 +54,9 @@ impl SubjectRouter {
                 .members(Some(group), Some(self.node_id), 0)
                 .count()
         };
-        if queue.as_deref().is_some_and(|group| member_count(group) >= MEMBERS_MAX)
+        if queue
+            .as_deref()
+            .is_some_and(|group| member_count(group) >= MEMBERS_MAX)
             || count >= self.node().config().nats.subscriptions_max
         {
             return Err(OperationError::TooMany);
@@ -62,11 +74,18 @@ impl SubjectRouter {
             self.local_peer(*id),
             Subscriber::Local(subscription.clone()),
         );
-        client.subscriptions.lock().insert(sid.clone(), subscription.clone());
+        client
+            .subscriptions
+            .lock()
+            .insert(sid.clone(), subscription.clone());
 
         // Other nodes know each member of a queue group, but only one interest for all other subscriptions with the same filter.
         let is_new = queue.is_some() || {
-            let RoutingTable { ungrouped_filters: by_filter, local_interests, .. } = &mut *table;
+            let RoutingTable {
+                ungrouped_filters: by_filter,
+                local_interests,
+                ..
+            } = &mut *table;
             let (interest_id, count) = by_filter.entry(filter.clone()).or_insert((*id, 0));
             let is_new = !local_interests.contains_key(interest_id);
             if is_new {
@@ -82,7 +101,13 @@ impl SubjectRouter {
             let identity = client.identity.clone();
             self.announce_interest(
                 &mut table,
-                Interest { id: *id, filter, queue, client: client.id, identity },
+                Interest {
+                    id: *id,
+                    filter,
+                    queue,
+                    client: client.id,
+                    identity,
+                },
             );
         }
 
@@ -99,7 +124,9 @@ impl SubjectRouter {
         sid: &[u8],
         max_messages: u64,
     ) {
-        let Some(subscription) = client.subscriptions.lock().get(sid).cloned() else { return };
+        let Some(subscription) = client.subscriptions.lock().get(sid).cloned() else {
+            return;
+        };
         let mut table = self.table.write();
         subscription.max_messages.store(max_messages, Relaxed);
         if subscription.is_exhausted() {
@@ -150,10 +177,20 @@ impl SubjectRouter {
         table: &mut RoutingTable,
         subscription: &Subscription,
     ) {
-        let Subscription { id, client, sid, filter, queue, .. } = subscription;
+        let Subscription {
+            id,
+            client,
+            sid,
+            filter,
+            queue,
+            ..
+        } = subscription;
         {
             let mut subscriptions = client.subscriptions.lock();
-            if subscriptions.get(sid).is_none_or(|current| current.id != *id) {
+            if subscriptions
+                .get(sid)
+                .is_none_or(|current| current.id != *id)
+            {
                 return;
             }
             subscriptions.remove(sid);
@@ -161,10 +198,20 @@ impl SubjectRouter {
 
         // Tasks that still hold the subscription then deliver nothing more to it.
         subscription.max_messages.store(0, Relaxed);
-        table.subject_tree.remove(filter, queue.as_deref(), Peer { node: self.node_id, id: *id });
+        table.subject_tree.remove(
+            filter,
+            queue.as_deref(),
+            Peer {
+                node: self.node_id,
+                id: *id,
+            },
+        );
         // Outside of queue groups, the subscriptions with the same filter share one interest, which counts them.
-        let shared_interest =
-            if queue.is_none() { table.ungrouped_filters.get_mut(filter) } else { None };
+        let shared_interest = if queue.is_none() {
+            table.ungrouped_filters.get_mut(filter)
+        } else {
+            None
+        };
         match shared_interest {
             None => self.withdraw_interest(table, *id),
             Some((_, count @ 2..)) => {

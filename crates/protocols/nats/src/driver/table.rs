@@ -130,20 +130,32 @@ impl Subscriber {
     /// The subscriber's connection.
     pub(crate) fn connection(&self, local_node: i32) -> Peer {
         match self {
-            Subscriber::Local(subscription) => {
-                Peer { node: local_node, id: subscription.client.id }
-            }
-            Subscriber::Remote(node, interest) => Peer { node: *node, id: interest.client },
+            Subscriber::Local(subscription) => Peer {
+                node: local_node,
+                id: subscription.client.id,
+            },
+            Subscriber::Remote(node, interest) => Peer {
+                node: *node,
+                id: interest.client,
+            },
         }
     }
 
     pub(crate) fn as_local(&self) -> Option<&Arc<Subscription>> {
-        if let Subscriber::Local(subscription) = self { Some(subscription) } else { None }
+        if let Subscriber::Local(subscription) = self {
+            Some(subscription)
+        } else {
+            None
+        }
     }
 
     /// The node, if it is another one.
     pub(crate) fn remote_node(&self) -> Option<i32> {
-        if let Subscriber::Remote(node, _) = self { Some(*node) } else { None }
+        if let Subscriber::Remote(node, _) = self {
+            Some(*node)
+        } else {
+            None
+        }
     }
 }
 
@@ -153,7 +165,11 @@ impl RoutingTable {
         services: &'a Services,
         filter: &'a str,
     ) -> impl Iterator<Item = &'a Arc<str>> {
-        let stored = services.iter().filter(|(_, mode)| matches!(mode, Mode::Bound(_)));
-        stored.map(|(pattern, _)| pattern).filter(move |pattern| subjects::overlap(pattern, filter))
+        let stored = services
+            .iter()
+            .filter(|(_, mode)| matches!(mode, Mode::Bound(_)));
+        stored
+            .map(|(pattern, _)| pattern)
+            .filter(move |pattern| subjects::overlap(pattern, filter))
     }
 }

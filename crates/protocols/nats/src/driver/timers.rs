@@ -55,8 +55,11 @@ impl SubjectRouter {
         }
 
         let count = table.timer_counts.entry(principal.clone()).or_default();
-        let timers_max =
-            if self.auth().is_auth_disabled() { TIMERS_MAX } else { TIMERS_PER_USER_MAX };
+        let timers_max = if self.auth().is_auth_disabled() {
+            TIMERS_MAX
+        } else {
+            TIMERS_PER_USER_MAX
+        };
         if *count >= timers_max {
             return false;
         }
@@ -79,14 +82,24 @@ impl SubjectRouter {
             .with_exact_filter(filter)
             .ungrouped()
             .all(|subscriber| subscriber.remote_node().is_none());
-        let first_tick = if is_first { FirstTick::Immediately } else { FirstTick::AfterPeriod };
-        let task = self.internal_client().spawn(self.clone().run_timer(timer.clone(), first_tick));
-        table.timers.insert(filter.clone(), WithTask { state: timer, task });
+        let first_tick = if is_first {
+            FirstTick::Immediately
+        } else {
+            FirstTick::AfterPeriod
+        };
+        let task = self
+            .internal_client()
+            .spawn(self.clone().run_timer(timer.clone(), first_tick));
+        table
+            .timers
+            .insert(filter.clone(), WithTask { state: timer, task });
         true
     }
 
     pub(crate) fn stop_timer(table: &mut RoutingTable, filter: &str) {
-        let Some(timer) = table.timers.remove(filter) else { return };
+        let Some(timer) = table.timers.remove(filter) else {
+            return;
+        };
         match table.timer_counts.get_mut(&timer.state.principal) {
             Some(count @ 2..) => *count -= 1,
             _ => drop(table.timer_counts.remove(&timer.state.principal)),
@@ -99,7 +112,11 @@ impl SubjectRouter {
             table.timers.contains_key(*filter) || !table.local_interests.contains_key(interest)
         };
         for filter in Vec::from_iter(
-            table.ungrouped_filters.iter().filter(is_affected).map(|(filter, _)| filter.clone()),
+            table
+                .ungrouped_filters
+                .iter()
+                .filter(is_affected)
+                .map(|(filter, _)| filter.clone()),
         ) {
             self.reauthorize_timer(table, &filter);
         }
@@ -113,9 +130,13 @@ impl SubjectRouter {
         table: &mut RoutingTable,
         filter: &Arc<str>,
     ) {
-        let Some(&(id, count)) = table.ungrouped_filters.get(filter) else { return };
-        let is_timed =
-            matches!(table.services.find_covering(filter), Some((_, Mode::Timed { .. })));
+        let Some(&(id, count)) = table.ungrouped_filters.get(filter) else {
+            return;
+        };
+        let is_timed = matches!(
+            table.services.find_covering(filter),
+            Some((_, Mode::Timed { .. }))
+        );
         let is_permitted = |client: &&Arc<ClientState>| {
             !is_timed
                 || (self.may_read(&client.identity, filter, "")
@@ -144,7 +165,13 @@ impl SubjectRouter {
                 let filter = filter.clone();
                 self.announce_interest(
                     table,
-                    Interest { id, filter, queue: None, client: client.id, identity },
+                    Interest {
+                        id,
+                        filter,
+                        queue: None,
+                        client: client.id,
+                        identity,
+                    },
                 );
             }
             Some(_) => {}
@@ -156,7 +183,11 @@ impl SubjectRouter {
     /// Restarts a timer whose declaration has changed, and starts those of new services.
     pub(crate) fn reconcile_timers(self: &Arc<SubjectRouter>, table: &mut RoutingTable) {
         for interest in Vec::from_iter(
-            table.local_interests.values().filter(|interest| interest.queue.is_none()).cloned(),
+            table
+                .local_interests
+                .values()
+                .filter(|interest| interest.queue.is_none())
+                .cloned(),
         ) {
             let filter = &interest.filter;
             if table.timers.get(filter).is_some_and(|timer| {
@@ -177,7 +208,11 @@ impl SubjectRouter {
         batch: &mut DeliveryBatch,
     ) {
         if let Some(last) = last_value_of(table, &subscription.filter) {
-            self.deliver(subscription, &Delivery::new(last.view(), &self.budget), batch);
+            self.deliver(
+                subscription,
+                &Delivery::new(last.view(), &self.budget),
+                batch,
+            );
         }
     }
 
@@ -204,15 +239,22 @@ impl SubjectRouter {
         batch: &mut DeliveryBatch,
     ) {
         // The lock is held during the delivery, so that an older value from another node cannot be delivered after this one.
-        let mut last_value =
-            table.timers.get(message.subject).map(|timer| timer.state.last_value.lock());
+        let mut last_value = table
+            .timers
+            .get(message.subject)
+            .map(|timer| timer.state.last_value.lock());
         if let Some(last_value) = &mut last_value {
             **last_value =
                 (message.size() <= LAST_VALUE_BYTES_MAX).then(|| message.to_owned_message());
         }
 
         let selection = table.subject_tree.select(message.subject);
-        self.deliver_to_ungrouped(&selection, &Delivery::new(message, &self.budget), None, batch);
+        self.deliver_to_ungrouped(
+            &selection,
+            &Delivery::new(message, &self.budget),
+            None,
+            batch,
+        );
     }
 
     /// Takes over the last result of a timed service (one that calls a worker periodically) from another node, and delivers it to the local subscribers of exactly that subject. Does nothing if this node has a result already, which may be newer.
@@ -222,7 +264,9 @@ impl SubjectRouter {
         message: Message<'_>,
         batch: &mut DeliveryBatch,
     ) {
-        let Some(timer) = table.timers.get(message.subject) else { return };
+        let Some(timer) = table.timers.get(message.subject) else {
+            return;
+        };
         let mut last_value = timer.state.last_value.lock();
         if last_value.is_some() {
             return;
@@ -230,16 +274,22 @@ impl SubjectRouter {
         *last_value = (message.size() <= LAST_VALUE_BYTES_MAX).then(|| message.to_owned_message());
 
         let selection = table.subject_tree.with_exact_filter(message.subject);
-        self.deliver_to_ungrouped(&selection, &Delivery::new(message, &self.budget), None, batch);
+        self.deliver_to_ungrouped(
+            &selection,
+            &Delivery::new(message, &self.budget),
+            None,
+            batch,
+        );
     }
 
     /// Passes a worker's response to the periodic call (tick) with this `id`, which waits for it. `None` means that the worker has not received the call. A response from another connection is ignored.
     pub(crate) fn complete_tick(&self, worker: Peer, id: &str, response: Option<Message<'_>>) {
         let mut ticks = self.pending_ticks.lock();
-        let id = id
-            .parse()
-            .ok()
-            .filter(|id| ticks.get(id).is_some_and(|(assigned, _)| *assigned == worker));
+        let id = id.parse().ok().filter(|id| {
+            ticks
+                .get(id)
+                .is_some_and(|(assigned, _)| *assigned == worker)
+        });
         if let Some((_, sender)) = id.and_then(|id| ticks.remove(&id)) {
             let _ = sender.send(response.map(|response| response.to_owned_message()));
         }
@@ -247,7 +297,13 @@ impl SubjectRouter {
 
     /// Runs the push timer of a timed service's subject: in each period, one node calls a worker and sends the result to all subscribers. Missed periods are skipped.
     async fn run_timer(self: Arc<SubjectRouter>, timer: Arc<PushTimer>, first_tick: FirstTick) {
-        let Mode::Timed { every_ms, mutes_empty } = timer.mode else { return };
+        let Mode::Timed {
+            every_ms,
+            mutes_empty,
+        } = timer.mode
+        else {
+            return;
+        };
         let period = Duration::from_millis(every_ms);
         let now = || self.node().env.clock.monotonic();
         let mut due = match first_tick {
@@ -301,25 +357,38 @@ impl SubjectRouter {
         let worker = {
             let table = self.table.read();
             let mut members =
-                table.subject_tree.select(subject).members(None, None, self.random_start_index());
+                table
+                    .subject_tree
+                    .select(subject)
+                    .members(None, None, self.random_start_index());
             members
                 .find(|member| self.is_eligible_member(member, subject, "", DeliveryKind::Call))
                 .map(|member| member.connection(self.node_id))
         };
         let reply = format!("{CALL_RESULT_PREFIX}{}.{TICK}.{}", self.node_id, tick_id);
-        let headers =
-            HeaderBlockBuilder::default().with(headers::SERVICE, &*timer.pattern).finish();
+        let headers = HeaderBlockBuilder::default()
+            .with(headers::SERVICE, &*timer.pattern)
+            .finish();
         let is_sent = worker.is_some_and(|worker| {
             self.pending_ticks.lock().insert(tick_id, (worker, sender));
             self.send_to_worker(
                 worker,
-                Message { subject, reply: &reply, headers: &headers, payload: &[] },
+                Message {
+                    subject,
+                    reply: &reply,
+                    headers: &headers,
+                    payload: &[],
+                },
                 &mut DeliveryBatch::default(),
             )
         });
 
         // `Ok(None)` means that no worker has received the call.
-        let outcome = if is_sent { timeout(CALL_TIME_MAX, response).await } else { Some(Ok(None)) };
+        let outcome = if is_sent {
+            timeout(CALL_TIME_MAX, response).await
+        } else {
+            Some(Ok(None))
+        };
         match outcome {
             Some(Ok(Some(response))) => OwnedMessage {
                 headers: headers::sanitize_reply(&response.headers).into(),

@@ -46,7 +46,9 @@ impl WorkerTimeouts {
         }
 
         let mut workers = self.workers.lock();
-        let Some((TIMEOUTS_MAX.., probe_at)) = workers.get_mut(&worker) else { return true };
+        let Some((TIMEOUTS_MAX.., probe_at)) = workers.get_mut(&worker) else {
+            return true;
+        };
         let now = now();
         let is_due = *probe_at <= now;
         if is_due {

@@ -81,7 +81,9 @@ impl MessageSink for SubscriptionBuffer {
         if buffered.error.is_none() {
             let size = MESSAGE_OVERHEAD_BYTES + delivery.message.size();
             buffered.bytes += size;
-            buffered.messages.push_back((delivery.message.to_owned_message(), size));
+            buffered
+                .messages
+                .push_back((delivery.message.to_owned_message(), size));
         }
 
         self.reservation.lock().force_resize(buffered.bytes);
@@ -172,7 +174,12 @@ impl Subscriber for BufferedSubscription {
             payload: message.payload.into(),
         };
         Box::pin(async move {
-            Ok(self.take(RECEIVED_BYTES_MAX).await?.into_iter().map(convert).collect())
+            Ok(self
+                .take(RECEIVED_BYTES_MAX)
+                .await?
+                .into_iter()
+                .map(convert)
+                .collect())
         })
     }
 }
@@ -193,19 +200,30 @@ impl NatsAgent {
         payload: &[u8],
         time_limit: Duration,
     ) -> Result<Reply> {
-        let time_limit =
-            self.wait_for_quota(broker::access::QuotaKind::Produce, time_limit).await?;
+        let time_limit = self
+            .wait_for_quota(broker::access::QuotaKind::Produce, time_limit)
+            .await?;
         let image = self.gateway().image();
-        let mode = image.services().find_covering(subject).map(|(_, mode)| mode);
+        let mode = image
+            .services()
+            .find_covering(subject)
+            .map(|(_, mode)| mode);
         // Ask for an actor's failures as error headers.
         let headers = headers
-            .with_optional(headers::ERRORS, matches!(mode, Some(Mode::Keyed(_))).then_some("typed"))
+            .with_optional(
+                headers::ERRORS,
+                matches!(mode, Some(Mode::Keyed(_))).then_some("typed"),
+            )
             .finish();
         self.check_message_size(headers.len() + payload.len())?;
 
         let (mut inbox, reply) = self.new_inbox().await?;
-        let published =
-            inbox.client.publish(Message { subject, reply: &reply, headers: &headers, payload });
+        let published = inbox.client.publish(Message {
+            subject,
+            reply: &reply,
+            headers: &headers,
+            payload,
+        });
         OptionFuture::from(
             published.map_err(|error| self.to_gateway_error(error, "write", subject))?,
         )
@@ -216,7 +234,9 @@ impl NatsAgent {
         let response = timeout(time_limit, inbox.next())
             .await
             .and_then(|messages| messages.ok()?.into_iter().next());
-        let OwnedMessage { headers, payload, .. } = response
+        let OwnedMessage {
+            headers, payload, ..
+        } = response
             .ok_or_else(|| Kind::TimedOut.error("No reply came in time. The call may have run."))?;
         Kind::Unavailable.ensure(
             !headers::is_no_responders(&headers),
@@ -244,19 +264,27 @@ impl NatsAgent {
             self.gateway().image().services().find_covering(subject),
             Some((_, Mode::Bound(_)))
         ) {
-            let Reply { headers, .. } =
-                self.request(subject, headers, payload, CALL_TIME_MAX).await?;
+            let Reply { headers, .. } = self
+                .request(subject, headers, payload, CALL_TIME_MAX)
+                .await?;
             let reason = headers::get(&headers, headers::ERROR).unwrap_or_default();
-            return Kind::Failed
-                .ensure(headers::get(&headers, headers::ERROR_CODE).is_none(), reason);
+            return Kind::Failed.ensure(
+                headers::get(&headers, headers::ERROR_CODE).is_none(),
+                reason,
+            );
         }
 
-        self.wait_for_quota(broker::access::QuotaKind::Produce, CALL_TIME_MAX).await?;
+        self.wait_for_quota(broker::access::QuotaKind::Produce, CALL_TIME_MAX)
+            .await?;
         let headers = headers.finish();
         self.check_message_size(headers.len() + payload.len())?;
         let (mut inbox, _) = self.new_inbox().await?;
-        let published =
-            inbox.client.publish(Message { subject, reply: "", headers: &headers, payload });
+        let published = inbox.client.publish(Message {
+            subject,
+            reply: "",
+            headers: &headers,
+            payload,
+        });
         OptionFuture::from(
             published.map_err(|error| self.to_gateway_error(error, "write", subject))?,
         )
@@ -293,7 +321,12 @@ impl NatsAgent {
             .map_err(|error| self.to_gateway_error(error, "read", filter))?;
         drop(client.end_batch());
         OptionFuture::from(pause).await;
-        Ok(BufferedSubscription { client, buffer, revocation: self.watch_logout(), throttle: None })
+        Ok(BufferedSubscription {
+            client,
+            buffer,
+            revocation: self.watch_logout(),
+            throttle: None,
+        })
     }
 
     /// Converts the rejection of a publish or a subscription into an error for HTTP and the command line. `action` names the permission that it needed.

@@ -28,14 +28,20 @@ enum ScanState {
 
 impl Scanner {
     pub(crate) fn new() -> Scanner {
-        Scanner { frame_header: Vec::new(), payload_remaining: PREFACE_LEN, state: None }
+        Scanner {
+            frame_header: Vec::new(),
+            payload_remaining: PREFACE_LEN,
+            state: None,
+        }
     }
 
     /// Scans the next bytes of an HTTP/2 connection, and overwrites the value of every `:authority` header in them. A frame may span several calls.
     pub(crate) fn scan(&mut self, mut bytes: &mut [u8]) {
         while let Some(payload) = bytes.split_off_mut(..self.payload_remaining.min(bytes.len())) {
             self.payload_remaining -= payload.len();
-            self.state = self.state.map(|state| payload.iter_mut().fold(state, ScanState::advance));
+            self.state = self
+                .state
+                .map(|state| payload.iter_mut().fold(state, ScanState::advance));
             let header_missing = (FRAME_HEAD_LEN - self.frame_header.len()).min(bytes.len());
             self.frame_header
                 .extend_from_slice(bytes.split_off_mut(..header_missing).unwrap_or_default());

@@ -15,8 +15,16 @@ fn only_plain_authorities_change_and_never_the_body_of_a_message() {
         let huffman = frame(HEADERS, &[0x83], b":::");
         let short = frame(HEADERS, &[3], &[fill; 3]);
         let long = frame(HEADERS, &[0x7f, 0x81, 1], &[fill; 256]);
-        [vec![1; PREFACE_LEN], vec![0; FRAME_HEAD_LEN], short, data.clone(), huffman, long, data]
-            .concat()
+        [
+            vec![1; PREFACE_LEN],
+            vec![0; FRAME_HEAD_LEN],
+            short,
+            data.clone(),
+            huffman,
+            long,
+            data,
+        ]
+        .concat()
     };
     for size in 1..=input(0).len() {
         let mut bytes = input(b':');

@@ -37,7 +37,9 @@ impl Driver {
             NodeRequest::Pull(pull) => {
                 let read = async || {
                     Ok(NodeReply::Pulled(
-                        self.internal_client.read_leader_partition(pull.clone()).await?,
+                        self.internal_client
+                            .read_leader_partition(pull.clone())
+                            .await?,
                     ))
                 };
                 // The messages count against the memory for reads that are relayed to the sending node.
@@ -62,12 +64,23 @@ impl Driver {
     /// Sends a transaction check for a half (uncommitted) message to a producer on this node, through the gRPC or the Remoting listener. Fails if there is none.
     pub(crate) async fn handle_check_request(
         self: Arc<Driver>,
-        CheckRequest { topic, half_message, requires_checker }: CheckRequest,
+        CheckRequest {
+            topic,
+            half_message,
+            requires_checker,
+        }: CheckRequest,
     ) -> Result<Response> {
-        let filter =
-            if requires_checker { ProducerFilter::WithChecker } else { ProducerFilter::Any };
-        let checkers: Vec<_> =
-            self.transaction_checkers.lock().iter().filter_map(Weak::upgrade).collect();
+        let filter = if requires_checker {
+            ProducerFilter::WithChecker
+        } else {
+            ProducerFilter::Any
+        };
+        let checkers: Vec<_> = self
+            .transaction_checkers
+            .lock()
+            .iter()
+            .filter_map(Weak::upgrade)
+            .collect();
         for checker in checkers {
             if checker.send_check(&topic, &half_message, filter).await {
                 return Ok(Response::default());
@@ -82,29 +95,36 @@ impl Driver {
         group: Arc<str>,
         call: MemberListRequest,
     ) -> Result<NodeReply> {
-        let request =
-            GroupRequest::MemberList { group_id: group.to_string(), call: Box::new(call) };
+        let request = GroupRequest::MemberList {
+            group_id: group.to_string(),
+            call: Box::new(call),
+        };
         let GroupReply::MemberList(outcome) =
             self.internal_client.drivers.groups.request(request).await
         else {
             unreachable!("a call to a member list got the reply of another request");
         };
-        outcome.map(NodeReply::MemberList).map_err(|error| match error {
-            GroupError::InconsistentGroupProtocol => Kind::BadGroup.error(format_args!(
-                "Kafka consumers or RocketMQ 5 clients use the group {group}; take another name"
-            )),
-            GroupError::GroupMaxSizeReached => Kind::TooLarge
-                .error(format_args!("the group {group} has too many members or subscriptions")),
-            other => other.into(),
-        })
+        outcome
+            .map(NodeReply::MemberList)
+            .map_err(|error| match error {
+                GroupError::InconsistentGroupProtocol => Kind::BadGroup.error(format_args!(
+                    "Kafka consumers or RocketMQ 5 clients use the group {group}; take another name"
+                )),
+                GroupError::GroupMaxSizeReached => Kind::TooLarge.error(format_args!(
+                    "the group {group} has too many members or subscriptions"
+                )),
+                other => other.into(),
+            })
     }
 
     /// The log start offset, the last stable offset and the size of a partition that this node leads.
     async fn partition_bounds(&self, topic_partition: TopicAndPartition) -> Result<NodeReply> {
         let partition = self.internal_client.leader_partition(&topic_partition)?;
         // A new leader may not know yet how far its log is committed, and would report too low an end.
-        Kind::Unavailable
-            .ensure(partition.is_high_watermark_current(), "the new leader is not ready")?;
+        Kind::Unavailable.ensure(
+            partition.is_high_watermark_current(),
+            "the new leader is not ready",
+        )?;
         let end = self
             .internal_client
             .replicas
@@ -113,8 +133,12 @@ impl Driver {
             .map_err(unavailable)?
             .0;
         let start = partition.log_start().0.min(end);
-        let bytes =
-            self.internal_client.replicas.cold_reads.run(move || partition.size_bytes()).await;
+        let bytes = self
+            .internal_client
+            .replicas
+            .cold_reads
+            .run(move || partition.size_bytes())
+            .await;
         Ok(NodeReply::Bounds(PartitionBounds {
             start,
             end,

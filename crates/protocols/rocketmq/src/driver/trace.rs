@@ -61,7 +61,16 @@ impl<'a> TraceEvent<'a> {
         partition: i32,
         offset: i64,
     ) -> TraceEvent<'a> {
-        TraceEvent { event, id, topic, partition, offset, client: None, group: None, attempt: None }
+        TraceEvent {
+            event,
+            id,
+            topic,
+            partition,
+            offset,
+            client: None,
+            group: None,
+            attempt: None,
+        }
     }
 }
 
@@ -80,7 +89,11 @@ impl Trace {
             && let Ok(value) = serde_json::to_vec(event)
         {
             let time = Timestamp(self.node.env.clock.wall_ms());
-            let _ = self.queue.try_send(EncodedEvent { time, key: event.id.to_owned(), value });
+            let _ = self.queue.try_send(EncodedEvent {
+                time,
+                key: event.id.to_owned(),
+                value,
+            });
         }
     }
 }
@@ -92,7 +105,11 @@ pub(crate) async fn write_trace_events(
 ) {
     let mut pending_events = Vec::new();
     let mut is_failing = false;
-    while events.recv_many(&mut pending_events, EVENTS_PER_BATCH).await > 0 {
+    while events
+        .recv_many(&mut pending_events, EVENTS_PER_BATCH)
+        .await
+        > 0
+    {
         let mut batch = BatchBuilder::new(Codec::Lz4);
         for EncodedEvent { time, key, value } in pending_events.drain(..) {
             batch.push(time, Some(key.as_bytes()), Some(&value), &[]);
@@ -113,12 +130,22 @@ async fn append_trace_batch(internal_client: &InternalClient, batch: &BatchBuild
     let node = internal_client.node();
     if internal_client.topic(TRACE_TOPIC).is_err() {
         let configs = [("retention.ms".to_owned(), (3 * 24 * 3_600_000).to_string())].into();
-        let topic = CreateTopic { name: TRACE_TOPIC.to_owned(), configs, ..CreateTopic::default() };
+        let topic = CreateTopic {
+            name: TRACE_TOPIC.to_owned(),
+            configs,
+            ..CreateTopic::default()
+        };
         // If the creation fails, the lookup below reports the missing topic.
-        internal_client.replicas.create_topics(vec![topic], &broker::SubmitMode::Apply).await;
+        internal_client
+            .replicas
+            .create_topics(vec![topic], &broker::SubmitMode::Apply)
+            .await;
     }
     let topic = internal_client.topic(TRACE_TOPIC)?;
-    let partition = (&*topic, node.id.0 % topic.partitions.len().try_into().unwrap_or(1).max(1));
+    let partition = (
+        &*topic,
+        node.id.0 % topic.partitions.len().try_into().unwrap_or(1).max(1),
+    );
     let batch = batch.build().map_err(unavailable)?;
     internal_client
         .producer

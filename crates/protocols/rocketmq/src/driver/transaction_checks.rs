@@ -44,9 +44,16 @@ pub(crate) async fn run_transaction_checks(checks: Arc<TransactionChecks>) {
     let mut tasks = JoinSet::new();
     let mut running_tasks = HashMap::<_, AbortHandle>::new();
     loop {
-        sleep(SCAN_PERIOD.min(Duration::from_millis(
-            checks.node.config().rocketmq.check_interval_ms.unsigned_abs(),
-        )))
+        sleep(
+            SCAN_PERIOD.min(Duration::from_millis(
+                checks
+                    .node
+                    .config()
+                    .rocketmq
+                    .check_interval_ms
+                    .unsigned_abs(),
+            )),
+        )
         .await;
         while tasks.try_join_next().is_some() {}
         running_tasks.retain(|_, task| !task.is_finished());
@@ -57,8 +64,10 @@ pub(crate) async fn run_transaction_checks(checks: Arc<TransactionChecks>) {
             }
             let partition_key = (partition.id().topic_id, partition.id().index);
             running_tasks.entry(partition_key).or_insert_with(|| {
-                tasks
-                    .spawn(timeout(CALL_TIME_MAX, checks.clone().check_due_transactions(partition)))
+                tasks.spawn(timeout(
+                    CALL_TIME_MAX,
+                    checks.clone().check_due_transactions(partition),
+                ))
             });
         }
     }
@@ -75,7 +84,10 @@ impl TransactionChecks {
         loop {
             let next_check_at = Timestamp(self.node.env.clock.wall_ms())
                 .plus_ms(self.node.config().rocketmq.check_interval_ms);
-            let due_messages = self.delays.take_due_half_records(&partition, next_check_at).await?;
+            let due_messages = self
+                .delays
+                .take_due_half_records(&partition, next_check_at)
+                .await?;
             if due_messages.is_empty() {
                 return Ok(());
             }
@@ -110,7 +122,13 @@ impl TransactionChecks {
         let partition_index = partition.id().index;
         let id = header_text(&half_message.record(), ID_HEADER).unwrap_or_default();
         let event = |event_name| {
-            TraceEvent::new(event_name, id, topic, partition_index, half_message.offset.0)
+            TraceEvent::new(
+                event_name,
+                id,
+                topic,
+                partition_index,
+                half_message.offset.0,
+            )
         };
         if check_count >= CHECKS_MAX {
             let dead_letter_topic = self
@@ -146,8 +164,11 @@ impl TransactionChecks {
         nodes.rotate_left(first);
 
         // Producers without a transaction checker ignore the check, and those with one may be stuck. So every second check prefers producers that are known to have one, and the others go to any producer.
-        let preferred =
-            if check_count % 2 == 0 { ProducerFilter::WithChecker } else { ProducerFilter::Any };
+        let preferred = if check_count % 2 == 0 {
+            ProducerFilter::WithChecker
+        } else {
+            ProducerFilter::Any
+        };
         for filter in [preferred, ProducerFilter::Any] {
             for &node in &nodes {
                 let request = CheckRequest {

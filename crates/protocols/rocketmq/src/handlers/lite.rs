@@ -31,15 +31,23 @@ pub(crate) async fn handle(call: &Call, request: LiteRequest) -> Result<()> {
     let group = call.authorized_group(&request.group)?;
     let topic = call.authorized_topic(&request.topic, Action::Read)?;
     check_lite_topic_count(request.lite_topics.len())?;
-    request.lite_topics.iter().try_for_each(|name| check_lite_topic(name))?;
+    request
+        .lite_topics
+        .iter()
+        .try_for_each(|name| check_lite_topic(name))?;
 
     let names: BTreeSet<Arc<str>> = request.lite_topics.into_iter().map(Into::into).collect();
     let session = call.touch_session()?;
     let generation = Some(call.state_generation(&topic.name)?);
     // Store that the group reads by key, again after the topic was recreated or a group was reset.
-    if call.subscription(&mut session.lock(), &group, &topic.name)?.marked_keyed_in != generation {
+    if call
+        .subscription(&mut session.lock(), &group, &topic.name)?
+        .marked_keyed_in
+        != generation
+    {
         call.agent.mark_keyed(&group, &topic).await?;
-        call.subscription(&mut session.lock(), &group, &topic.name)?.marked_keyed_in = generation;
+        call.subscription(&mut session.lock(), &group, &topic.name)?
+            .marked_keyed_in = generation;
     }
 
     if let Some(start) = parse_start(&request.start)?
@@ -65,7 +73,9 @@ pub(crate) async fn handle(call: &Call, request: LiteRequest) -> Result<()> {
     };
 
     check_lite_topic_count(new_names.len())?;
-    let reservation = subscription.lite_reservation.get_or_insert(call.reserve_session_entries(0)?);
+    let reservation = subscription
+        .lite_reservation
+        .get_or_insert(call.reserve_session_entries(0)?);
     Code::Busy.ensure(
         reservation.resize(new_names.len(), crate::limits::SESSION_ITEMS_MAX),
         crate::sessions::TOO_MANY_ITEMS,
@@ -88,7 +98,10 @@ pub(super) async fn watch_lite_topics(
         session.lock().is_lite.get_or_insert(is_keyed);
     }
     let mut session = session.lock();
-    let topics = call.subscription(&mut session, group, &topic.name)?.lite_topics.subscribe();
+    let topics = call
+        .subscription(&mut session, group, &topic.name)?
+        .lite_topics
+        .subscribe();
     Ok((session.is_lite == Some(true)).then_some(topics))
 }
 
@@ -102,9 +115,14 @@ fn check_lite_topic_count(count: usize) -> Result<()> {
 /// Parses where a new subscription to a lite topic (the records of one key) begins. `None` if the group continues from its stored position.
 fn parse_start(requested: &LiteStart) -> Result<Option<KeySeekTarget>> {
     Ok(Some(match *requested {
-        LiteStart { offset: Some(offset), .. } => KeySeekTarget::Offset(offset),
+        LiteStart {
+            offset: Some(offset),
+            ..
+        } => KeySeekTarget::Offset(offset),
         LiteStart { time: Some(ms), .. } => KeySeekTarget::At(Position::Time(ms)),
-        LiteStart { tail: Some(count), .. } => {
+        LiteStart {
+            tail: Some(count), ..
+        } => {
             let count = usize::try_from(count).unwrap_or(usize::MAX);
             Code::BadOffset.ensure(
                 count <= LITE_TAIL_MAX,
@@ -114,8 +132,13 @@ fn parse_start(requested: &LiteStart) -> Result<Option<KeySeekTarget>> {
             )?;
             KeySeekTarget::Tail(count)
         }
-        LiteStart { policy: POLICY_FIRST, .. } => KeySeekTarget::At(Position::Start),
-        LiteStart { policy: POLICY_END, .. } => KeySeekTarget::At(Position::End),
+        LiteStart {
+            policy: POLICY_FIRST,
+            ..
+        } => KeySeekTarget::At(Position::Start),
+        LiteStart {
+            policy: POLICY_END, ..
+        } => KeySeekTarget::At(Position::End),
         LiteStart { .. } => return Ok(None),
     }))
 }

@@ -11,14 +11,20 @@ pub(crate) async fn update_offset(call: &Call, request: GroupOffsetRequest) -> R
     let group = call.authorized_group(&request.group)?;
     let topic_partition = authorized_partition(call, &request.queue, Action::Read)?;
     Code::BadOffset.ensure(request.offset >= 0, "the offset is negative")?;
-    Ok(call.agent.commit_offset(group, topic_partition, request.offset, call.time_left()).await?)
+    Ok(call
+        .agent
+        .commit_offset(group, topic_partition, request.offset, call.time_left())
+        .await?)
 }
 
 pub(crate) async fn get_offset(call: &Call, request: GroupOffsetRequest) -> Result<OffsetResponse> {
     let group = call.authorized_group(&request.group)?;
     let topic_partition = authorized_partition(call, &request.queue, Action::Describe)?;
     Ok(OffsetResponse {
-        offset: call.agent.committed_offset(group, topic_partition, call.time_left()).await?,
+        offset: call
+            .agent
+            .committed_offset(group, topic_partition, call.time_left())
+            .await?,
     })
 }
 
@@ -35,7 +41,10 @@ pub(crate) async fn query_offset(
         _ => return Err(Code::BadRequest.with_message("the offset policy is unknown")),
     };
     Ok(OffsetResponse {
-        offset: call.agent.resolve_offset(topic_partition, position, call.time_left()).await?,
+        offset: call
+            .agent
+            .resolve_offset(topic_partition, position, call.time_left())
+            .await?,
     })
 }
 
@@ -46,6 +55,9 @@ fn authorized_partition(
     action: Action,
 ) -> Result<TopicAndPartition> {
     let topic = call.authorized_topic(&queue.topic, action)?;
-    Code::BadRequest.ensure(topic.partition(queue.id).is_some(), "the topic has no such queue")?;
+    Code::BadRequest.ensure(
+        topic.partition(queue.id).is_some(),
+        "the topic has no such queue",
+    )?;
     Ok((topic.name.clone(), queue.id))
 }

@@ -14,10 +14,18 @@ const ROLLBACK: i32 = 2;
 
 /// Handles EndTransaction: commits or rolls back the half (uncommitted) message that a transaction id names. Any other resolution leaves it pending.
 pub(crate) async fn end_transaction(call: &Call, request: EndTransactionRequest) -> Result<()> {
-    let topic = call.authorized_topic(&request.topic, Action::Write)?.name.clone();
+    let topic = call
+        .authorized_topic(&request.topic, Action::Write)?
+        .name
+        .clone();
     let handle = PendingMessageHandle::parse(&request.transaction_id)
         .filter(|handle| handle.message_id == request.message_id);
-    let PendingMessageHandle { partition, offset, message_id, .. } = handle.ok_or_else(|| {
+    let PendingMessageHandle {
+        partition,
+        offset,
+        message_id,
+        ..
+    } = handle.ok_or_else(|| {
         Code::BadTransaction.with_message("this is not the transaction id of the message")
     })?;
     let (decision, event) = match request.resolution {
@@ -29,18 +37,33 @@ pub(crate) async fn end_transaction(call: &Call, request: EndTransactionRequest)
 
     let topic_partition = (topic.clone(), partition);
     call.agent
-        .resolve_pending_message(topic_partition, offset, message_id, decision, call.time_left())
+        .resolve_pending_message(
+            topic_partition,
+            offset,
+            message_id,
+            decision,
+            call.time_left(),
+        )
         .await?;
-    call.agent.record_trace(&TraceEvent::new(event, message_id, &topic, partition, offset));
+    call.agent.record_trace(&TraceEvent::new(
+        event, message_id, &topic, partition, offset,
+    ));
     Ok(())
 }
 
 /// Handles RecallMessage: cancels a delayed message that has not been delivered yet.
 pub(crate) async fn recall(call: &Call, request: RecallRequest) -> Result<RecallResponse> {
-    let topic = call.authorized_topic(&request.topic, Action::Write)?.name.clone();
+    let topic = call
+        .authorized_topic(&request.topic, Action::Write)?
+        .name
+        .clone();
     let handle = PendingMessageHandle::parse(&request.recall_handle);
-    let PendingMessageHandle { partition, offset, deliver_at_ms, message_id } =
-        handle.ok_or_else(|| Code::BadRequest.with_message("the recall handle is malformed"))?;
+    let PendingMessageHandle {
+        partition,
+        offset,
+        deliver_at_ms,
+        message_id,
+    } = handle.ok_or_else(|| Code::BadRequest.with_message("the recall handle is malformed"))?;
     let topic_partition = (topic.clone(), partition);
     call.agent
         .resolve_pending_message(
@@ -51,6 +74,10 @@ pub(crate) async fn recall(call: &Call, request: RecallRequest) -> Result<Recall
             call.time_left(),
         )
         .await?;
-    call.agent.record_trace(&TraceEvent::new("recalled", message_id, &topic, partition, offset));
-    Ok(RecallResponse { message_id: message_id.to_owned() })
+    call.agent.record_trace(&TraceEvent::new(
+        "recalled", message_id, &topic, partition, offset,
+    ));
+    Ok(RecallResponse {
+        message_id: message_id.to_owned(),
+    })
 }

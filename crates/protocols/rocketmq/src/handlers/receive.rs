@@ -51,7 +51,9 @@ type LeasedMessages = Option<(ReceiveAttempt, Vec<StoredRecord>)>;
 /// Handles ReceiveMessage. A retried request gets the messages of its earlier attempt again. Otherwise this leases new messages, which hides them from the group's other consumers for a time.
 pub(crate) async fn handle(call: &Call, request: ReceiveRequest) -> Result<Vec<ReceiveResponse>> {
     let receive = ValidatedReceive::new(call, &request).await?;
-    call.agent.wait_for_quota(QuotaKind::Fetch, call.time_left()).await?;
+    call.agent
+        .wait_for_quota(QuotaKind::Fetch, call.time_left())
+        .await?;
     let mut leased = receive.replay_earlier_attempt().await?;
     if leased.is_none() {
         leased = receive.long_poll().await?;
@@ -83,8 +85,10 @@ impl<'a> ValidatedReceive<'a> {
             (INVISIBLE_MIN..=INVISIBLE_MAX).contains(&invisible_for),
             "the invisible duration must be 1 second to 12 hours",
         )?;
-        Code::BadRequest
-            .ensure(request.attempt_id.len() <= ID_BYTES_MAX, "the attempt id is too long")?;
+        Code::BadRequest.ensure(
+            request.attempt_id.len() <= ID_BYTES_MAX,
+            "the attempt id is too long",
+        )?;
 
         let filter = request.filter.validate()?;
         let count = validate_batch_size(request.batch_size)?;
@@ -105,12 +109,22 @@ impl<'a> ValidatedReceive<'a> {
     async fn replay_earlier_attempt(&self) -> Result<LeasedMessages> {
         let replays = self.earlier_attempts()?.into_iter().map(async |attempt| {
             let request =
-                self.call.agent.reread_leased(attempt.node, attempt.source.clone(), attempt.token);
+                self.call
+                    .agent
+                    .reread_leased(attempt.node, attempt.source.clone(), attempt.token);
             let response = timeout(LEADER_TIMEOUT, request).await;
-            (attempt, response.and_then(gateway::Result::ok).unwrap_or_default().messages)
+            (
+                attempt,
+                response
+                    .and_then(gateway::Result::ok)
+                    .unwrap_or_default()
+                    .messages,
+            )
         });
         let results = futures_util::future::join_all(Vec::from_iter(replays)).await;
-        Ok(results.into_iter().find(|(_, messages)| !messages.is_empty()))
+        Ok(results
+            .into_iter()
+            .find(|(_, messages)| !messages.is_empty()))
     }
 
     /// The token that identifies the owner of this request's leases, the temporary locks on the messages that it delivers.
@@ -124,7 +138,10 @@ impl<'a> ValidatedReceive<'a> {
                 let key =
                     agent.idempotency_key(format!("{}\0{id}", agent.client_id()).as_bytes(), 0);
                 u64::from_be_bytes(
-                    key.partitioning_seed().first_chunk().copied().unwrap_or_default(),
+                    key.partitioning_seed()
+                        .first_chunk()
+                        .copied()
+                        .unwrap_or_default(),
                 )
             }
         };
@@ -152,11 +169,19 @@ impl<'a> ValidatedReceive<'a> {
         }
         if is_first_request && !self.request.attempt_id.is_empty() {
             // The client may come from a node that has failed, so any leader may have its leases.
-            let lite_topics = self.lite_topics.as_ref().map(|topics| topics.borrow().clone());
+            let lite_topics = self
+                .lite_topics
+                .as_ref()
+                .map(|topics| topics.borrow().clone());
             let (id, token) = (&self.request.attempt_id, self.lease_token());
             let sources = self.partitions_by_leader(lite_topics.as_ref())?.into_iter();
             return Ok(sources
-                .map(|(node, source)| ReceiveAttempt { id: id.clone(), node, source, token })
+                .map(|(node, source)| ReceiveAttempt {
+                    id: id.clone(),
+                    node,
+                    source,
+                    token,
+                })
                 .collect());
         }
 
@@ -167,7 +192,9 @@ impl<'a> ValidatedReceive<'a> {
             .cloned();
         if let Some(attempt) = &attempt {
             // Stop renewing these leases. If the replay fails, no consumer has the messages, and their leases must expire.
-            session.auto_renewed_leases.retain(|receipt, _| receipt.token != attempt.token);
+            session
+                .auto_renewed_leases
+                .retain(|receipt, _| receipt.token != attempt.token);
         }
         Ok(attempt.into_iter().collect())
     }
@@ -175,15 +202,20 @@ impl<'a> ValidatedReceive<'a> {
     /// Leases messages for the consumer. While there are none, waits at all partition leaders. Returns `None` when the long poll ends.
     async fn long_poll(&self) -> Result<LeasedMessages> {
         let server = &self.call.server;
-        let wait = self.request.long_poll.as_ref().map_or(LONG_POLL_MAX, Time::duration);
+        let wait = self
+            .request
+            .long_poll
+            .as_ref()
+            .map_or(LONG_POLL_MAX, Time::duration);
         let deadline = server.now() + wait.min(LONG_POLL_MAX).min(self.call.time_left());
         let mut has_waited = false;
         let mut lite_topics = self.lite_topics.clone();
         let mut reservation = self.call.agent.new_delivery_reservation(&self.topic);
         loop {
             let sources = {
-                let subscribed =
-                    lite_topics.as_mut().map(|topics| topics.borrow_and_update().clone());
+                let subscribed = lite_topics
+                    .as_mut()
+                    .map(|topics| topics.borrow_and_update().clone());
                 self.partitions_by_leader(subscribed.as_ref())?
             };
             if let Some(leased) = self.lease_from_leaders(&sources, &mut reservation).await? {
@@ -193,8 +225,11 @@ impl<'a> ValidatedReceive<'a> {
             // Hold no delivery memory while waiting. If the lease was denied memory, wait for that first.
             reservation.force_resize(0);
             if reservation.is_pending() {
-                match timeout(deadline.saturating_sub(server.now()), reservation.wait_for_memory())
-                    .await
+                match timeout(
+                    deadline.saturating_sub(server.now()),
+                    reservation.wait_for_memory(),
+                )
+                .await
                 {
                     Some(()) => continue,
                     None => return Ok(None),
@@ -252,14 +287,20 @@ impl<'a> ValidatedReceive<'a> {
 
         let mut sources: Vec<(NodeId, LeaseSource)> = Vec::new();
         for partition_index in partition_indexes {
-            let Some(leader) =
-                topic.partition(partition_index).and_then(|partition| partition.leader)
+            let Some(leader) = topic
+                .partition(partition_index)
+                .and_then(|partition| partition.leader)
             else {
                 continue;
             };
             // To keep the order of priorities, a partition may be added only to the last entry.
             let candidate_count = if by_priority { 1 } else { usize::MAX };
-            match sources.iter_mut().rev().take(candidate_count).find(|(node, _)| *node == leader) {
+            match sources
+                .iter_mut()
+                .rev()
+                .take(candidate_count)
+                .find(|(node, _)| *node == leader)
+            {
                 Some((_, source)) => source.partitions.push(partition_index),
                 None => sources.push((
                     leader,
@@ -297,7 +338,9 @@ impl<'a> ValidatedReceive<'a> {
 
             match timeout(
                 LEADER_TIMEOUT,
-                self.call.agent.lease_messages(*node, source.clone(), options, reservation),
+                self.call
+                    .agent
+                    .lease_messages(*node, source.clone(), options, reservation),
             )
             .await
             {
@@ -331,18 +374,33 @@ impl<'a> ValidatedReceive<'a> {
         attempt: ReceiveAttempt,
         messages: &[StoredRecord],
     ) -> Result<Vec<ReceiveResponse>> {
-        let ValidatedReceive { call, request, group, topic, .. } = self;
+        let ValidatedReceive {
+            call,
+            request,
+            group,
+            topic,
+            ..
+        } = self;
         let session = call.touch_session()?;
         let now = call.server.now();
-        let mut responses =
-            vec![ReceiveResponse { status: Some(Status::ok()), ..ReceiveResponse::default() }];
+        let mut responses = vec![ReceiveResponse {
+            status: Some(Status::ok()),
+            ..ReceiveResponse::default()
+        }];
 
         for stored in messages {
-            let StoredRecord { partition, offset, count: delivery_count, .. } = *stored;
+            let StoredRecord {
+                partition,
+                offset,
+                count: delivery_count,
+                ..
+            } = *stored;
             let lite_topic = match self.lite_topics {
-                Some(_) => {
-                    stored.entry().record().key.map(|key| String::from_utf8_lossy(key).into())
-                }
+                Some(_) => stored
+                    .entry()
+                    .record()
+                    .key
+                    .map(|key| String::from_utf8_lossy(key).into()),
                 None => None,
             };
             let receipt = Receipt {
@@ -350,7 +408,11 @@ impl<'a> ValidatedReceive<'a> {
                 partition,
                 offset,
                 token: attempt.token,
-                push_deliveries: if request.auto_renew { delivery_count } else { 0 },
+                push_deliveries: if request.auto_renew {
+                    delivery_count
+                } else {
+                    0
+                },
             };
 
             // If the session's limit leaves no entry to track the renewal, the consumer has only the time of the first lease.
@@ -365,7 +427,10 @@ impl<'a> ValidatedReceive<'a> {
                     next_renewal_at: now + self.invisible_for / 3,
                     _reservation: _item,
                 };
-                session.lock().auto_renewed_leases.insert(receipt.clone(), lease);
+                session
+                    .lock()
+                    .auto_renewed_leases
+                    .insert(receipt.clone(), lease);
             }
 
             let group_keys = if self.order == ConsumeOrder::Fifo {
@@ -378,25 +443,38 @@ impl<'a> ValidatedReceive<'a> {
             message.system.lite_topic = receipt.lite_topic.or(message.system.lite_topic);
             message.system.invisible_for = Some(self.invisible_for.into());
 
-            let event =
-                TraceEvent::new("delivered", &message.system.message_id, topic, partition, offset);
+            let event = TraceEvent::new(
+                "delivered",
+                &message.system.message_id,
+                topic,
+                partition,
+                offset,
+            );
             call.agent.record_trace(&TraceEvent {
                 group: Some(group),
                 attempt: Some(delivery_count),
                 ..event
             });
-            responses
-                .push(ReceiveResponse { message: Some(message), ..ReceiveResponse::default() });
+            responses.push(ReceiveResponse {
+                message: Some(message),
+                ..ReceiveResponse::default()
+            });
         }
 
         responses.push(ReceiveResponse {
             delivered_at: Some(Time::from_ms(call.server.wall_ms())),
             ..ReceiveResponse::default()
         });
-        if let Some(subscription) =
-            session.lock().subscriptions.get_mut(&(group.clone(), topic.clone()))
+        if let Some(subscription) = session
+            .lock()
+            .subscriptions
+            .get_mut(&(group.clone(), topic.clone()))
         {
-            subscription.last_attempt = if attempt.id.is_empty() { None } else { Some(attempt) };
+            subscription.last_attempt = if attempt.id.is_empty() {
+                None
+            } else {
+                Some(attempt)
+            };
         }
         Ok(responses)
     }

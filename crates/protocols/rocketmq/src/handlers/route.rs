@@ -29,11 +29,21 @@ pub(crate) async fn query_route(call: &Call, request: RouteRequest) -> Result<Ro
     if topic.is_err() && call.server.gateway.config().auto_create_topics_enable {
         let created = Box::pin(auto_create_topic(call, &name, &request.topic)).await;
         // Another client may have been faster.
-        topic = call.server.topic(&name).map_err(|missing| created.err().unwrap_or(missing));
+        topic = call
+            .server
+            .topic(&name)
+            .map_err(|missing| created.err().unwrap_or(missing));
     }
 
     let ids = (0..).take(topic?.partitions.len());
-    Ok(RouteResponse { queues: ids.map(|id| MessageQueue { id, ..queue.clone() }).collect() })
+    Ok(RouteResponse {
+        queues: ids
+            .map(|id| MessageQueue {
+                id,
+                ..queue.clone()
+            })
+            .collect(),
+    })
 }
 
 /// Handles QueryAssignment. Every consumer gets the same single queue, which stands for all partitions.
@@ -44,7 +54,9 @@ pub(crate) async fn query_assignment(
     call.authorized_group(&request.group)?;
     call.authorized_topic(&request.topic, Action::Read)?;
     Ok(AssignmentResponse {
-        assignments: vec![Assignment { queue: route_entry(&request.topic, request.endpoints)? }],
+        assignments: vec![Assignment {
+            queue: route_entry(&request.topic, request.endpoints)?,
+        }],
     })
 }
 
@@ -58,7 +70,10 @@ fn route_entry(topic: &Name, endpoints: Bytes) -> Result<MessageQueue> {
         topic: topic.clone(),
         id: -1,
         permission: READ_WRITE,
-        broker: Node { name: BROKER_NAME.to_owned(), endpoints },
+        broker: Node {
+            name: BROKER_NAME.to_owned(),
+            endpoints,
+        },
         accepted_types: vec![NORMAL, FIFO, DELAY, TRANSACTION, LITE, PRIORITY],
     })
 }
@@ -68,11 +83,15 @@ async fn auto_create_topic(call: &Call, name: &str, requested: &Name) -> Result<
     let created = if requested.name.starts_with(DEAD_LETTER_PREFIX) {
         call.agent.create_dead_letter_topic(name).await
     } else {
-        call.agent.get_or_create_topic(create_topic_request(name, None)).await
+        call.agent
+            .get_or_create_topic(create_topic_request(name, None))
+            .await
     };
     created.map(drop).map_err(|error| match error.kind {
         Kind::Denied => error.into(),
-        _ => Code::NoTopic
-            .with_message(format_args!("cannot create the topic {name}: {}", error.message)),
+        _ => Code::NoTopic.with_message(format_args!(
+            "cannot create the topic {name}: {}",
+            error.message
+        )),
     })
 }

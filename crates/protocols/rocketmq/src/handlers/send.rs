@@ -31,11 +31,16 @@ pub(crate) async fn handle(call: &Call, request: SendRequest) -> Result<(Status,
         let message_id = message.system.message_id.clone();
         entries.push(SendResultEntry {
             message_id,
-            ..result
-                .unwrap_or_else(|status| SendResultEntry { status, ..SendResultEntry::default() })
+            ..result.unwrap_or_else(|status| SendResultEntry {
+                status,
+                ..SendResultEntry::default()
+            })
         });
     }
-    Ok((Status::combine(entries.iter().map(|entry| &entry.status)), SendResponse { entries }))
+    Ok((
+        Status::combine(entries.iter().map(|entry| &entry.status)),
+        SendResponse { entries },
+    ))
 }
 
 /// Appends one message to its topic. A transactional (half) or delayed message stays invisible to consumers for now. Returns the offset, and the handle with which the producer ends the transaction or recalls the message.
@@ -55,8 +60,12 @@ async fn store_message(call: &Call, message: &Message) -> Result<SendResultEntry
             )?;
             let default_ms =
                 FIRST_CHECK_MS.min(call.server.gateway.config().rocketmq.check_interval_ms);
-            let requested_ms =
-                message.system.first_check_after.as_ref().map(Time::ms).filter(|ms| *ms > 0);
+            let requested_ms = message
+                .system
+                .first_check_after
+                .as_ref()
+                .map(Time::ms)
+                .filter(|ms| *ms > 0);
             Deferral::Half {
                 check_after_ms: requested_ms.unwrap_or(default_ms).min(FIRST_CHECK_MS_MAX),
             }
@@ -68,10 +77,25 @@ async fn store_message(call: &Call, message: &Message) -> Result<SendResultEntry
         | MessageKind::Priority(_) => Deferral::None,
     };
 
-    let offset = call.agent.send(&topic, partition, batch, deferral, call.time_left()).await?;
-    call.agent.record_trace(&TraceEvent::new("stored", message_id, &topic.name, partition, offset));
+    let offset = call
+        .agent
+        .send(&topic, partition, batch, deferral, call.time_left())
+        .await?;
+    call.agent.record_trace(&TraceEvent::new(
+        "stored",
+        message_id,
+        &topic.name,
+        partition,
+        offset,
+    ));
     let handle = |deliver_at_ms| {
-        PendingMessageHandle { partition, offset, deliver_at_ms, message_id }.to_string()
+        PendingMessageHandle {
+            partition,
+            offset,
+            deliver_at_ms,
+            message_id,
+        }
+        .to_string()
     };
     Ok(SendResultEntry {
         status: Status::ok(),
@@ -105,9 +129,14 @@ fn choose_partition(topic: &TopicImage, kind: MessageKind<'_>, now_ms: i64) -> i
             // Hashing the time sends the messages of one millisecond to the same partition, where they can share a batch.
             let first = client::partition_for_key(&now_ms.to_le_bytes(), partition_count);
             let has_leader = |index: &i32| {
-                topic.partition(*index).is_some_and(|partition| partition.leader.is_some())
+                topic
+                    .partition(*index)
+                    .is_some_and(|partition| partition.leader.is_some())
             };
-            (first..to_i32(partition_count)).chain(0..first).find(has_leader).unwrap_or(0)
+            (first..to_i32(partition_count))
+                .chain(0..first)
+                .find(has_leader)
+                .unwrap_or(0)
         }
     }
 }

@@ -33,12 +33,24 @@ pub(crate) async fn acknowledge(call: &Call, request: AckRequest) -> Result<(Sta
     )?;
 
     let context = &AckContext::new(call, &request.group, &request.topic)?;
-    let acknowledge_one = |AckTarget { message_id, receipt_handle }| async move {
-        let outcome = context.settle(&receipt_handle, &message_id, Disposition::Accept).await;
-        AckEntry { message_id, receipt_handle, status: outcome.err().unwrap_or_else(Status::ok) }
+    let acknowledge_one = |AckTarget {
+                               message_id,
+                               receipt_handle,
+                           }| async move {
+        let outcome = context
+            .settle(&receipt_handle, &message_id, Disposition::Accept)
+            .await;
+        AckEntry {
+            message_id,
+            receipt_handle,
+            status: outcome.err().unwrap_or_else(Status::ok),
+        }
     };
     let entries = join_all(request.entries.into_iter().map(acknowledge_one)).await;
-    Ok((Status::combine(entries.iter().map(|entry| &entry.status)), AckResponse { entries }))
+    Ok((
+        Status::combine(entries.iter().map(|entry| &entry.status)),
+        AckResponse { entries },
+    ))
 }
 
 pub(crate) async fn forward_to_dead_letter_queue(
@@ -46,7 +58,13 @@ pub(crate) async fn forward_to_dead_letter_queue(
     request: DeadLetterRequest,
 ) -> Result<()> {
     let context = AckContext::new(call, &request.group, &request.topic)?;
-    context.settle(&request.receipt_handle, &request.message_id, Disposition::Reject).await
+    context
+        .settle(
+            &request.receipt_handle,
+            &request.message_id,
+            Disposition::Reject,
+        )
+        .await
 }
 
 /// Changes how long a received message stays invisible to other consumers. Clients adopt the response's receipt handle even after a failure, so a failure returns the old handle.
@@ -91,15 +109,24 @@ async fn extend_lease(call: &Call, request: &InvisibilityRequest) -> Result<Rece
             requested_duration.max(retry_delay(&settings.leases, failed_deliveries)),
         ),
     };
-    context.settle(&request.receipt_handle, &request.message_id, disposition).await?;
+    context
+        .settle(&request.receipt_handle, &request.message_id, disposition)
+        .await?;
     // Each extension increments the lease's token.
-    Ok(Receipt { token: receipt.token.saturating_add(1), ..receipt })
+    Ok(Receipt {
+        token: receipt.token.saturating_add(1),
+        ..receipt
+    })
 }
 
 /// The exponential backoff of a push consumer's message after so many failed deliveries.
 pub(super) fn retry_delay(settings: &QueueSettings, failed_deliveries: i16) -> Duration {
     let factor = 2_u32.saturating_pow(failed_deliveries.unsigned_abs().saturating_sub(1).into());
-    settings.retry_backoff.saturating_mul(factor).min(settings.retry_backoff_max).min(INVISIBLE_MAX)
+    settings
+        .retry_backoff
+        .saturating_mul(factor)
+        .min(settings.retry_backoff_max)
+        .min(INVISIBLE_MAX)
 }
 
 impl<'a> AckContext<'a> {
@@ -115,7 +142,13 @@ impl<'a> AckContext<'a> {
     async fn settle(&self, handle: &str, message_id: &str, disposition: Disposition) -> Result<()> {
         let AckContext { call, group, topic } = self;
         let receipt = Receipt::parse(handle)?;
-        let Receipt { partition, offset, token, push_deliveries, .. } = receipt;
+        let Receipt {
+            partition,
+            offset,
+            token,
+            push_deliveries,
+            ..
+        } = receipt;
 
         // The renewals end even if the request fails, because the client may not try again.
         if push_deliveries > 0

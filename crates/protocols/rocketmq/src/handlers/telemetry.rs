@@ -45,9 +45,17 @@ pub(crate) fn handle(call: Result<Call>, input: RequestReader) -> Response {
             let (sender, commands) = mpsc::channel(1);
             session.lock().telemetry_stream = Some((call.agent.caller().clone(), sender));
             streaming_response(stream::try_unfold(
-                TelemetryStream { call, input, session, commands },
+                TelemetryStream {
+                    call,
+                    input,
+                    session,
+                    commands,
+                },
                 |mut stream| async {
-                    Ok(stream.next_command().await?.map(|command| (command, stream)))
+                    Ok(stream
+                        .next_command()
+                        .await?
+                        .map(|command| (command, stream)))
                 },
             ))
         }
@@ -71,12 +79,19 @@ impl TelemetryStream {
                 Some(command) = self.commands.recv() => return Ok(Some(command)),
                 report = self.input.next_message(REQUEST_BYTES_MAX) => report?,
             };
-            let Some(report) = report else { return Ok(None) };
+            let Some(report) = report else {
+                return Ok(None);
+            };
             if let settings @ Some(_) =
                 negotiate_settings(&self.call, report).map_err(to_grpc_status)?
             {
                 return Ok(Some(
-                    Command { status: Status::ok(), settings, check: None }.encode_to_vec(),
+                    Command {
+                        status: Status::ok(),
+                        settings,
+                        check: None,
+                    }
+                    .encode_to_vec(),
                 ));
             }
         }
@@ -95,10 +110,15 @@ impl Drop for TelemetryStream {
 
 /// Handles a client's report on the telemetry stream. If it carries the client's settings, returns the broker's settings for that client. `None` for any other report.
 fn negotiate_settings(call: &Call, report: Bytes) -> Result<Option<Settings>> {
-    let Some(client_settings) = decode::<Report>(report)?.settings else { return Ok(None) };
+    let Some(client_settings) = decode::<Report>(report)?.settings else {
+        return Ok(None);
+    };
     // The stream outlives the check of its signature, so the credentials may have been revoked since.
     Code::Unauthorized.ensure(
-        call.server.gateway.guard().is_login_current(call.agent.caller()),
+        call.server
+            .gateway
+            .guard()
+            .is_login_current(call.agent.caller()),
         "the secret key is no longer valid",
     )?;
 
@@ -111,9 +131,13 @@ fn negotiate_settings(call: &Call, report: Bytes) -> Result<Option<Settings>> {
         }
     };
     // A lite consumer subscribes to single record keys within a topic.
-    call.touch_session()?.lock().is_lite =
-        client_settings.client_type.map(|client_type| LITE_CLIENT_TYPES.contains(&client_type));
-    Ok(Some(Settings { client_type: client_settings.client_type, ..settings }))
+    call.touch_session()?.lock().is_lite = client_settings
+        .client_type
+        .map(|client_type| LITE_CLIENT_TYPES.contains(&client_type));
+    Ok(Some(Settings {
+        client_type: client_settings.client_type,
+        ..settings
+    }))
 }
 
 /// Builds the retry policy and size limit for a producer. Also records its topics, so that it can get transaction checks for them.
@@ -137,7 +161,11 @@ fn producer_settings(call: &Call, publishing: Publishing) -> Result<Settings> {
             exponential: Some(exponential),
             listed: None,
         }),
-        publishing: Some(Publishing { body_bytes_max, validates_type: true, ..publishing }),
+        publishing: Some(Publishing {
+            body_bytes_max,
+            validates_type: true,
+            ..publishing
+        }),
         ..Settings::default()
     })
 }
@@ -146,7 +174,10 @@ fn producer_settings(call: &Call, publishing: Publishing) -> Result<Settings> {
 ///
 /// The retry delays go as a list to clients that understand one, and as an exponential backoff to the others.
 fn consumer_settings(call: &Call, subscription: Subscription) -> Result<Settings> {
-    let settings = call.server.gateway.group_settings(&call.authorized_group(&subscription.group)?);
+    let settings = call
+        .server
+        .gateway
+        .group_settings(&call.authorized_group(&subscription.group)?);
     let attempts = settings.leases.delivery_count_limit;
     let delays = (1..attempts)
         .map(|failed_deliveries| retry_delay(&settings.leases, failed_deliveries).into())

@@ -31,7 +31,10 @@ pub(crate) enum MessageKind<'a> {
 impl MessageKind<'_> {
     /// Derives the type of a message from its system properties. A message for a lite topic (a sub-topic, stored as the record key) can have no other type.
     fn from_properties(system: &SystemProperties, now_ms: i64) -> Result<MessageKind<'_>> {
-        match (MessageKind::without_lite_topic(system, now_ms)?, system.lite_topic.as_deref()) {
+        match (
+            MessageKind::without_lite_topic(system, now_ms)?,
+            system.lite_topic.as_deref(),
+        ) {
             (kind, None | Some("")) => Ok(kind),
             (MessageKind::Normal, Some(name)) => {
                 check_lite_topic(name).map(|()| MessageKind::Lite(name))
@@ -45,9 +48,17 @@ impl MessageKind<'_> {
 
     /// Derives the type of a RocketMQ message from its system properties: normal, transactional, ordered, delayed or with a priority. Fails if they ask for more than one type. The caller handles the remaining type, a message for a lite topic (a sub-topic).
     fn without_lite_topic(system: &SystemProperties, now_ms: i64) -> Result<MessageKind<'_>> {
-        let group = system.message_group.as_deref().filter(|group| !group.is_empty());
+        let group = system
+            .message_group
+            .as_deref()
+            .filter(|group| !group.is_empty());
         let is_transactional = system.message_type == message_type::TRANSACTION;
-        match (group, system.deliver_at.as_ref().map(Time::ms), system.priority, is_transactional) {
+        match (
+            group,
+            system.deliver_at.as_ref().map(Time::ms),
+            system.priority,
+            is_transactional,
+        ) {
             (None, None, None, false) => Ok(MessageKind::Normal),
             (None, None, None, true) => Ok(MessageKind::Transactional),
             (Some(group), None, None, false) if group.len() <= ID_BYTES_MAX => {
@@ -95,7 +106,11 @@ pub(crate) fn to_batch<'a>(
 
     // The owner header says which user may later end the transaction or recall the message.
     let needs_owner = matches!(kind, MessageKind::Transactional | MessageKind::Delayed(_));
-    let owner = if needs_owner { sender.map(owner_hash) } else { None };
+    let owner = if needs_owner {
+        sender.map(owner_hash)
+    } else {
+        None
+    };
     let system_headers = [
         (OWNER_HEADER, owner.as_deref()),
         (ID_HEADER, Some(&*system.message_id)),
@@ -115,10 +130,17 @@ pub(crate) fn to_batch<'a>(
         headers.push((GZIP_HEADER, ""));
     }
     headers.extend(kind_header.iter().map(|(name, value)| (*name, &**value)));
-    headers.extend(message.properties.iter().map(|(name, value)| (&**name, &**value)));
+    headers.extend(
+        message
+            .properties
+            .iter()
+            .map(|(name, value)| (&**name, &**value)),
+    );
 
-    let headers: Vec<_> =
-        headers.into_iter().map(|(name, value)| (name, Some(value.as_bytes()))).collect();
+    let headers: Vec<_> = headers
+        .into_iter()
+        .map(|(name, value)| (name, Some(value.as_bytes())))
+        .collect();
     let key = if let MessageKind::Ordered(key) | MessageKind::Lite(key) = kind {
         Some(key.as_bytes())
     } else {
@@ -127,7 +149,10 @@ pub(crate) fn to_batch<'a>(
     let batch = BatchBuilder::new(Codec::None)
         .push(Timestamp(now_ms), key, Some(&message.body), &headers)
         .build();
-    Ok((batch.map_err(|error| Code::BadRequest.with_message(error))?, kind))
+    Ok((
+        batch.map_err(|error| Code::BadRequest.with_message(error))?,
+        kind,
+    ))
 }
 
 /// Validates the name of a lite topic, RocketMQ's sub-topic, which is stored as the record key.
@@ -142,9 +167,19 @@ pub(crate) fn check_lite_topic(name: &str) -> Result<()> {
 }
 
 /// Fails if the body, the id, the tag or the properties of a message are invalid or too large.
-fn validate_message(Message { system, properties, body, .. }: &Message) -> Result<()> {
+fn validate_message(
+    Message {
+        system,
+        properties,
+        body,
+        ..
+    }: &Message,
+) -> Result<()> {
     Code::BodyEmpty.ensure(!body.is_empty(), "the body is empty")?;
-    Code::BodyTooLarge.ensure(body.len() <= BODY_BYTES_MAX, "a body can have at most 4 MiB")?;
+    Code::BodyTooLarge.ensure(
+        body.len() <= BODY_BYTES_MAX,
+        "a body can have at most 4 MiB",
+    )?;
     Code::BadMessageId.ensure(
         (1..=ID_BYTES_MAX).contains(&system.message_id.len()),
         "the message id is missing or too long",
@@ -158,8 +193,15 @@ fn validate_message(Message { system, properties, body, .. }: &Message) -> Resul
         "names that begin with rocketmq. or walser- belong to the broker",
     )?;
 
-    let texts = properties.keys().chain(properties.values()).chain(&system.keys);
-    let bytes: usize = texts.chain(&system.tag).chain(&system.trace_context).map(String::len).sum();
+    let texts = properties
+        .keys()
+        .chain(properties.values())
+        .chain(&system.keys);
+    let bytes: usize = texts
+        .chain(&system.tag)
+        .chain(&system.trace_context)
+        .map(String::len)
+        .sum();
     Code::PropertiesTooLarge.ensure(
         bytes <= PROPERTY_BYTES_MAX && properties.len().max(system.keys.len()) <= PROPERTIES_MAX,
         format_args!("a message can have {PROPERTIES_MAX} properties and as many keys, with {PROPERTY_BYTES_MAX} bytes in all"),

@@ -39,7 +39,10 @@ pub(crate) fn to_message(
     let body = entry.bytes.slice_ref(record.value.unwrap_or_default());
     let checksum = format!("{:032X}", u128::from_be_bytes(Md5::digest(&body).into()));
     let mut system = SystemProperties {
-        body_digest: Digest { kind: MD5, checksum },
+        body_digest: Digest {
+            kind: MD5,
+            checksum,
+        },
         body_encoding: IDENTITY,
         born_at: Time::from_ms(stored.timestamp),
         stored_at: Some(Time::from_ms(stored.timestamp)),
@@ -79,9 +82,13 @@ pub(crate) fn to_message(
 
     // A record of another protocol has no message id, so derive one.
     if system.message_id.is_empty() {
-        system.message_id =
-            short_message_id(&record, (topic, stored.partition), stored.offset, stored.timestamp)
-                .into_owned();
+        system.message_id = short_message_id(
+            &record,
+            (topic, stored.partition),
+            stored.offset,
+            stored.timestamp,
+        )
+        .into_owned();
         system.keys.extend(record.key.map(lossy));
     }
 
@@ -93,15 +100,35 @@ pub(crate) fn to_message(
         system.message_group = None;
     }
     system.message_type = match system {
-        SystemProperties { lite_topic: Some(_), .. } => message_type::LITE,
+        SystemProperties {
+            lite_topic: Some(_),
+            ..
+        } => message_type::LITE,
         _ if is_transactional => message_type::TRANSACTION,
-        SystemProperties { deliver_at: Some(_), .. } => message_type::DELAY,
-        SystemProperties { message_group: Some(_), .. } => message_type::FIFO,
-        SystemProperties { priority: Some(_), .. } => message_type::PRIORITY,
+        SystemProperties {
+            deliver_at: Some(_),
+            ..
+        } => message_type::DELAY,
+        SystemProperties {
+            message_group: Some(_),
+            ..
+        } => message_type::FIFO,
+        SystemProperties {
+            priority: Some(_), ..
+        } => message_type::PRIORITY,
         _ => message_type::NORMAL,
     };
-    system.dead_letter_origin = properties.get("__dlq.errors.topic").map(|topic| {
-        DeadLetterOrigin { topic: to_client_name(topic), message_id: system.message_id.clone() }
-    });
-    Message { topic: client_topic.clone(), properties, system, body }
+    system.dead_letter_origin =
+        properties
+            .get("__dlq.errors.topic")
+            .map(|topic| DeadLetterOrigin {
+                topic: to_client_name(topic),
+                message_id: system.message_id.clone(),
+            });
+    Message {
+        topic: client_topic.clone(),
+        properties,
+        system,
+        body,
+    }
 }

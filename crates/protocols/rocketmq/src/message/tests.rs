@@ -23,8 +23,16 @@ fn request(kind: i32) -> Vec<u8> {
         ..SystemProperties::default()
     };
     let properties = [("p".to_owned(), "v".to_owned())].into();
-    let message = Message { system, properties, body: "body".into(), ..Message::default() };
-    SendRequest { messages: vec![message] }.encode_to_vec()
+    let message = Message {
+        system,
+        properties,
+        body: "body".into(),
+        ..Message::default()
+    };
+    SendRequest {
+        messages: vec![message],
+    }
+    .encode_to_vec()
 }
 
 /// The types of the messages that come back.
@@ -33,18 +41,44 @@ fn round_trip(request: Vec<u8>) -> Result<Vec<i32>> {
     let one = |sent: Message| {
         let (bytes, _) = to_batch(&sent, None, 1_000)?;
         let batch = records::batches(&bytes).next().unwrap().unwrap();
-        let record = batch.uncompressed_records(usize::MAX).unwrap().to_vec().into();
-        let stored = StoredRecord { partition: 0, offset: 0, timestamp: 1_000, count: 1, record };
+        let record = batch
+            .uncompressed_records(usize::MAX)
+            .unwrap()
+            .to_vec()
+            .into();
+        let stored = StoredRecord {
+            partition: 0,
+            offset: 0,
+            timestamp: 1_000,
+            count: 1,
+            record,
+        };
         let got = to_message(&stored, "t", &sent.topic, MessageGroupKeys::RocketMqOnly);
-        let essence = |Message { body, properties, system, .. }| {
+        let essence = |Message {
+                           body,
+                           properties,
+                           system,
+                           ..
+                       }| {
             let lines = [system.message_group, system.lite_topic].map(Option::unwrap_or_default);
-            (body, properties, lines, system.message_id, system.keys, system.priority)
+            (
+                body,
+                properties,
+                lines,
+                system.message_id,
+                system.keys,
+                system.priority,
+            )
         };
         let kind = got.system.message_type;
         assert_eq!(essence(got), essence(sent));
         Ok(kind)
     };
-    decode::<SendRequest>(request.into())?.messages.into_iter().map(one).collect()
+    decode::<SendRequest>(request.into())?
+        .messages
+        .into_iter()
+        .map(one)
+        .collect()
 }
 
 proptest! {

@@ -54,7 +54,9 @@ impl RocketAgent {
             }
             MemberListRequest::Lock(_, queues) | MemberListRequest::Unlock(_, queues) => {
                 self.require(Action::Read, Resource::group(group))?;
-                queues.iter().try_for_each(|(topic, _)| self.authorize_pull(group, topic))?;
+                queues
+                    .iter()
+                    .try_for_each(|(topic, _)| self.authorize_pull(group, topic))?;
             }
             MemberListRequest::Commit(commits) => {
                 commits
@@ -113,13 +115,18 @@ impl RocketAgent {
         commits: Vec<Commit>,
         timeout: Duration,
     ) -> Result<()> {
-        let offsets = commits.iter().map(|commit| (commit.queue.clone(), commit.offset)).collect();
-        let outcome =
-            self.call_coordinator(group, MemberListRequest::Commit(commits), timeout).await;
+        let offsets = commits
+            .iter()
+            .map(|commit| (commit.queue.clone(), commit.offset))
+            .collect();
+        let outcome = self
+            .call_coordinator(group, MemberListRequest::Commit(commits), timeout)
+            .await;
         // Refresh the cached cluster stats at once, so that admin tools see the new offsets.
         self.gateway().stats_collector().invalidate();
         self.audit("ResetOffsets", group, outcome)?;
-        self.notify_all_nodes(Notification::OffsetsReset(group.clone(), offsets)).await;
+        self.notify_all_nodes(Notification::OffsetsReset(group.clone(), offsets))
+            .await;
         Ok(())
     }
 
@@ -127,11 +134,16 @@ impl RocketAgent {
     ///
     /// No ACL applies: the connection id is random, and only the consumers of the request know it.
     pub async fn send_reply(&self, node: NodeId, connection_id: u64, bytes: Bytes) -> Result<()> {
-        self.charge_quota_and_wait(broker::access::QuotaKind::Produce, bytes.len()).await;
+        self.charge_quota_and_wait(broker::access::QuotaKind::Produce, bytes.len())
+            .await;
         let is_delivered = self.gateway().image().is_alive(node)
-            && self.notify_node(node, Notification::Reply(connection_id, bytes)).await;
-        Kind::NotFound
-            .ensure(is_delivered, "the requester is not connected, or does not take its replies")
+            && self
+                .notify_node(node, Notification::Reply(connection_id, bytes))
+                .await;
+        Kind::NotFound.ensure(
+            is_delivered,
+            "the requester is not connected, or does not take its replies",
+        )
     }
 
     /// Sends a notification about a consumer group to all live nodes, which pass it on to their clients.
@@ -143,13 +155,21 @@ impl RocketAgent {
             .filter(|broker| !broker.fenced)
             .map(|broker| broker.id)
             .collect();
-        join_all(nodes.into_iter().map(|node| self.notify_node(node, notification.clone()))).await;
+        join_all(
+            nodes
+                .into_iter()
+                .map(|node| self.notify_node(node, notification.clone())),
+        )
+        .await;
     }
 
     /// Returns whether a client on that node got the notification.
     async fn notify_node(&self, node: NodeId, notification: Notification) -> bool {
         let router = &self.driver.internal_client.router;
         let request = NodeRequest::Notify(notification);
-        matches!(router.call_node(node, &request, TELL_WAIT).await, Ok(NodeReply::Delivered(true)))
+        matches!(
+            router.call_node(node, &request, TELL_WAIT).await,
+            Ok(NodeReply::Delivered(true))
+        )
     }
 }

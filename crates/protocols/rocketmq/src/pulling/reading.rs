@@ -53,7 +53,11 @@ impl RocketAgent {
 
         self.charge_quota(
             QuotaKind::Fetch,
-            pulled.messages.iter().map(|message| message.record.len()).sum(),
+            pulled
+                .messages
+                .iter()
+                .map(|message| message.record.len())
+                .sum(),
         );
         Ok(pulled)
     }
@@ -62,24 +66,31 @@ impl RocketAgent {
     ///
     /// The permission on a group must not reveal the topics that its other members read. Such a message is not skipped, because the group would then lose it.
     fn truncate_at_forbidden_retry(&self, pulled: &mut PullResult) -> Result<()> {
-        let forbidden = pulled.messages.iter().enumerate().find_map(|(index, stored)| {
-            let retry =
-                header_text(&stored.entry().record(), RETRY_HEADER).and_then(RetryInfo::parse)?;
-            (!self.is_allowed(Action::Read, Resource::topic(&retry.origin.0))).then_some((
-                index,
-                stored.offset,
-                retry.origin.0,
-            ))
-        });
-
-        let Some((index, offset, topic)) = forbidden else { return Ok(()) };
-        if index == 0 {
-            self.require(Action::Read, Resource::topic(&topic)).map_err(|error| {
-                error.kind.error(format_args!(
-                    "{} Grant it, or move the group past its retry at the offset {offset}.",
-                    error.message
+        let forbidden = pulled
+            .messages
+            .iter()
+            .enumerate()
+            .find_map(|(index, stored)| {
+                let retry = header_text(&stored.entry().record(), RETRY_HEADER)
+                    .and_then(RetryInfo::parse)?;
+                (!self.is_allowed(Action::Read, Resource::topic(&retry.origin.0))).then_some((
+                    index,
+                    stored.offset,
+                    retry.origin.0,
                 ))
-            })?;
+            });
+
+        let Some((index, offset, topic)) = forbidden else {
+            return Ok(());
+        };
+        if index == 0 {
+            self.require(Action::Read, Resource::topic(&topic))
+                .map_err(|error| {
+                    error.kind.error(format_args!(
+                        "{} Grant it, or move the group past its retry at the offset {offset}.",
+                        error.message
+                    ))
+                })?;
         }
 
         pulled.messages.truncate(index);
@@ -95,7 +106,11 @@ impl RocketAgent {
     ) -> Result<PartitionBounds> {
         self.require_topic_visible(&topic_partition.0)?;
         match self
-            .call_leader(topic_partition, NodeRequest::Bounds(topic_partition.clone()), timeout)
+            .call_leader(
+                topic_partition,
+                NodeRequest::Bounds(topic_partition.clone()),
+                timeout,
+            )
             .await?
         {
             NodeReply::Bounds(bounds) => Ok(bounds),
@@ -113,7 +128,11 @@ impl RocketAgent {
         self.require_topic_visible(&topic_partition.0)?;
         self.driver
             .internal_client
-            .offset_at(topic_partition, Position::Time(timestamp_ms.max(0)), timeout)
+            .offset_at(
+                topic_partition,
+                Position::Time(timestamp_ms.max(0)),
+                timeout,
+            )
             .await
     }
 
@@ -124,6 +143,8 @@ impl RocketAgent {
         timeout: Duration,
     ) -> Result<NodeReply> {
         let router = &self.driver.internal_client.router;
-        router.call_leader(topic_partition, &request, router.deadlines_after(timeout)).await
+        router
+            .call_leader(topic_partition, &request, router.deadlines_after(timeout))
+            .await
     }
 }

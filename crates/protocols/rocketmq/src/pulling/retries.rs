@@ -83,15 +83,27 @@ impl RocketAgent {
         let retry_topic_name = retry_topic_of(group);
         self.require_not_denied(Action::Write, &retry_topic_name)?;
         if self.gateway().topic(&retry_topic_name).is_err() {
-            Box::pin(retry_while_unavailable(|| self.create_retry_topic(&retry_topic_name)))
-                .await?;
+            Box::pin(retry_while_unavailable(|| {
+                self.create_retry_topic(&retry_topic_name)
+            }))
+            .await?;
         }
 
         let topic = self.await_topic(&retry_topic_name).await?;
         // A client of another protocol may have auto-created the topic, without delayed delivery.
-        if !self.gateway().wait_for_config(topic.id).await?.delivery_delay {
-            Box::pin(self.driver.internal_client.replicas.enable_delivery_delay(&retry_topic_name))
-                .await?;
+        if !self
+            .gateway()
+            .wait_for_config(topic.id)
+            .await?
+            .delivery_delay
+        {
+            Box::pin(
+                self.driver
+                    .internal_client
+                    .replicas
+                    .enable_delivery_delay(&retry_topic_name),
+            )
+            .await?;
         }
 
         // ACLs that deny reading the original topic must also apply to the copy.
@@ -102,7 +114,8 @@ impl RocketAgent {
             .await?;
         let batch = self.with_author_headers(batch)?;
         // A retry topic has only one partition.
-        self.append_with_quota((&topic, 0), batch, Deferral::Delayed, timeout).await
+        self.append_with_quota((&topic, 0), batch, Deferral::Delayed, timeout)
+            .await
     }
 
     /// Writes a message whose retries are used up to the dead-letter topic of a group. Creates that topic if necessary. Returns the offset.
@@ -115,9 +128,18 @@ impl RocketAgent {
     ) -> Result<i64> {
         self.require_group_read(group, &retry.origin.0)?;
         let gateway = self.gateway();
-        let RetryInfo { origin: (source_topic, partition), offset, failures, .. } = retry;
+        let RetryInfo {
+            origin: (source_topic, partition),
+            offset,
+            failures,
+            ..
+        } = retry;
         let deliveries = (*failures).try_into().unwrap_or(i16::MAX);
-        let configured_topic = gateway.group_settings(group).leases.dead_letter_topic.clone();
+        let configured_topic = gateway
+            .group_settings(group)
+            .leases
+            .dead_letter_topic
+            .clone();
         // Ignore the group's own choice of topic if it would leak records to a user who may not read the source.
         let configured_topic = configured_topic.filter(|target| {
             !broker::security::AccessDecision::dead_letters_leak_source(
@@ -168,18 +190,29 @@ impl RocketAgent {
         }
         dead_letters.add(Some(record));
 
-        let batch = dead_letters.finish().0.build().map_err(|error| Kind::Invalid.error(error))?;
+        let batch = dead_letters
+            .finish()
+            .0
+            .build()
+            .map_err(|error| Kind::Invalid.error(error))?;
         let topic = self.await_topic(&topic_name).await?;
         let partition = partition.rem_euclid(topic.partitions.len().try_into().unwrap_or(1).max(1));
         // ACLs that deny reading the source topic must also apply to the copy.
-        self.driver.internal_client.node().protect_copies(source_topic, &topic_name).await?;
-        self.append_with_quota((&topic, partition), batch, Deferral::None, timeout).await
+        self.driver
+            .internal_client
+            .node()
+            .protect_copies(source_topic, &topic_name)
+            .await?;
+        self.append_with_quota((&topic, partition), batch, Deferral::None, timeout)
+            .await
     }
 
     /// Deletes the retry topic of a group, if it has one.
     pub async fn delete_retry_topic(&self, group: &str) -> Result<()> {
         self.require(Action::Delete, Resource::group(group))?;
-        let Ok(topic) = self.gateway().topic(&retry_topic_of(group)) else { return Ok(()) };
+        let Ok(topic) = self.gateway().topic(&retry_topic_of(group)) else {
+            return Ok(());
+        };
         let outcome = self
             .driver
             .internal_client
@@ -188,7 +221,11 @@ impl RocketAgent {
             .await
             .pop()
             .transpose();
-        self.audit("DeleteTopics", &topic.name, outcome.map(drop).map_err(Into::into))
+        self.audit(
+            "DeleteTopics",
+            &topic.name,
+            outcome.map(drop).map_err(Into::into),
+        )
     }
 
     /// Creates a group's retry topic, with one partition and delayed delivery. It succeeds if the topic exists already.
@@ -199,7 +236,9 @@ impl RocketAgent {
             ("delivery.delay", "true"),
             ("max.message.bytes", &bytes_max),
         ];
-        let configs = configs.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+        let configs = configs
+            .map(|(name, value)| (name.to_owned(), value.to_owned()))
+            .into();
         let topic = CreateTopic {
             name: name.to_owned(),
             partitions: Some(1),
@@ -224,7 +263,9 @@ impl RocketAgent {
     async fn await_topic(&self, name: &str) -> Result<Arc<TopicImage>> {
         retry_while_unavailable(|| {
             std::future::ready(
-                self.gateway().topic(name).map_err(|error| unavailable(error.message)),
+                self.gateway()
+                    .topic(name)
+                    .map_err(|error| unavailable(error.message)),
             )
         })
         .await

@@ -52,7 +52,11 @@ impl AuthorizedTopic {
         if self.is_retry {
             Ok(1)
         } else {
-            Ok(self.require_image()?.partitions.len().min(super::limits::QUEUES_MAX))
+            Ok(self
+                .require_image()?
+                .partitions
+                .len()
+                .min(super::limits::QUEUES_MAX))
         }
     }
 
@@ -67,7 +71,10 @@ impl AuthorizedTopic {
     }
 
     pub(crate) fn partitions(&self) -> Result<Vec<TopicAndPartition>> {
-        Ok((0..).take(self.queue_count()?).map(|queue| (self.name.clone(), queue)).collect())
+        Ok((0..)
+            .take(self.queue_count()?)
+            .map(|queue| (self.name.clone(), queue))
+            .collect())
     }
 }
 
@@ -147,7 +154,9 @@ impl Call {
         let image = self.gateway().image().topic(&name).cloned();
         let is_retry = group.is_some();
         Ok(AuthorizedTopic {
-            name: image.as_ref().map_or_else(|| name.into(), |image| image.name.clone()),
+            name: image
+                .as_ref()
+                .map_or_else(|| name.into(), |image| image.name.clone()),
             image,
             is_retry,
         })
@@ -176,8 +185,10 @@ pub(crate) fn to_broker_group_name(client_name: &str) -> Result<String> {
     )?;
     let name =
         to_broker_name("", client_name).map_err(|reason| Code::Illegal.with_message(reason))?;
-    Code::Illegal
-        .ensure(!name.starts_with(UNRESOLVED_GROUP_PREFIX), "this name belongs to the broker")?;
+    Code::Illegal.ensure(
+        !name.starts_with(UNRESOLVED_GROUP_PREFIX),
+        "this name belongs to the broker",
+    )?;
     Ok(name)
 }
 
@@ -194,7 +205,11 @@ pub(crate) fn to_broker_topic_name(gateway: &Gateway, client_name: &str) -> Resu
     let group = client_name.strip_prefix(DEAD_LETTER_PREFIX);
     let name = to_broker_name("", group.unwrap_or(client_name))
         .map_err(|reason| Code::Illegal.with_message(reason))?;
-    let name = if group.is_some() { gateway.config().dead_letter_topic_of(&name) } else { name };
+    let name = if group.is_some() {
+        gateway.config().dead_letter_topic_of(&name)
+    } else {
+        name
+    };
     let is_reserved = is_internal(&name) || name.starts_with(crate::pulling::retries::RETRY_PREFIX);
     Code::Illegal.ensure(!is_reserved, "this topic belongs to the broker")?;
     Ok(name)
@@ -203,8 +218,14 @@ pub(crate) fn to_broker_topic_name(gateway: &Gateway, client_name: &str) -> Resu
 /// Converts the broker's name of a topic to the one that RocketMQ clients use, with `%RETRY%` or `%DLQ%` for a group's retry or dead-letter topic.
 pub(crate) fn to_client_topic_name(gateway: &Gateway, name: &str) -> String {
     let prefixes = [
-        (crate::pulling::retries::RETRY_PREFIX.to_owned(), RETRY_PREFIX),
-        (gateway.config().dead_letter_topic_of(""), DEAD_LETTER_PREFIX),
+        (
+            crate::pulling::retries::RETRY_PREFIX.to_owned(),
+            RETRY_PREFIX,
+        ),
+        (
+            gateway.config().dead_letter_topic_of(""),
+            DEAD_LETTER_PREFIX,
+        ),
     ];
     let prefixed = prefixes.iter().find_map(|(broker_prefix, client_prefix)| {
         // An empty dead-letter prefix would match every topic.

@@ -172,20 +172,27 @@ impl Client {
     pub(crate) fn respond(&self, request_head: RequestHead, outcome: Result<Frame>) {
         // Some clients misread an error as a valid response. They get none, time out and retry. `NotFound` is a valid response.
         let is_suppressed = request_head.suppresses_errors
-            && outcome.as_ref().is_err_and(|error| error.code != Code::NotFound);
+            && outcome
+                .as_ref()
+                .is_err_and(|error| error.code != Code::NotFound);
         let frame = outcome.unwrap_or_else(|error| {
             tracing::debug!(peer = %self.address, code = ?error.code, refusal.remark = error.remark, "RocketMQ request refused");
             error.into()
         });
         if !request_head.is_one_way() && !is_suppressed {
-            self.writer.write(|out| frame.answer(request_head, out.tail()));
+            self.writer
+                .write(|out| frame.answer(request_head, out.tail()));
         }
     }
 
     /// Waits until the connection's write buffer can take a response with messages.
     pub(crate) async fn wait_until_writable(&self) {
         poll_fn(|context| {
-            if self.writer.has_send_capacity(context) { Poll::Ready(()) } else { Poll::Pending }
+            if self.writer.has_send_capacity(context) {
+                Poll::Ready(())
+            } else {
+                Poll::Pending
+            }
         })
         .await;
     }
@@ -198,9 +205,15 @@ impl Client {
             return Some(response);
         }
 
-        let connection_permit =
-            self.unsent_byte_permits.try_acquire_many(len32(response.body.len()));
-        let mut node_reservation = self.registry.gateway.budget().deliveries().new_reservation();
+        let connection_permit = self
+            .unsent_byte_permits
+            .try_acquire_many(len32(response.body.len()));
+        let mut node_reservation = self
+            .registry
+            .gateway
+            .budget()
+            .deliveries()
+            .new_reservation();
         let has_memory =
             connection_permit.is_ok() && node_reservation.try_resize(response.body.len());
         // Without memory, the response is dropped before the wait.
@@ -212,16 +225,27 @@ impl Client {
     /// Sends a request of the broker, from any task. Returns false if too much is unsent.
     pub(crate) fn send_request(&self, frame: Bytes) -> bool {
         let bytes = len32(frame.len() + ITEM_BYTES);
-        let Ok(_permit) = self.unsent_byte_permits.clone().try_acquire_many_owned(bytes) else {
+        let Ok(_permit) = self
+            .unsent_byte_permits
+            .clone()
+            .try_acquire_many_owned(bytes)
+        else {
             return false;
         };
-        self.broker_requests.send(BrokerRequest { frame, _permit }).is_ok()
+        self.broker_requests
+            .send(BrokerRequest { frame, _permit })
+            .is_ok()
     }
 
     /// Sends the client a reply to one of its request messages, from any task. The reply counts against the node's memory budget. Returns false if there is no memory for it.
     pub(crate) fn send_reply(&self, frame: &[u8]) -> bool {
         let is_first = self.unsent_byte_permits.available_permits() == UNSENT_BYTES_MAX;
-        let counted = self.registry.gateway.budget().deliveries().try_copy_reply(frame, is_first);
+        let counted = self
+            .registry
+            .gateway
+            .budget()
+            .deliveries()
+            .try_copy_reply(frame, is_first);
         counted.is_some_and(|frame| self.send_request(frame))
     }
 
@@ -232,19 +256,26 @@ impl Client {
         bytes: usize,
     ) -> Result<StateReservation> {
         let item_count = 1 + bytes / ITEM_BYTES;
-        let Ok(_connection_permit) =
-            self.state_permits.clone().try_acquire_many_owned(len32(item_count))
+        let Ok(_connection_permit) = self
+            .state_permits
+            .clone()
+            .try_acquire_many_owned(len32(item_count))
         else {
             return Err(Code::Busy.limit_error("this connection has too many groups and queues"));
         };
         let Some(_node_permit) =
-            self.registry.state_pool.take(agent.caller(), item_count, ITEMS_MAX)
+            self.registry
+                .state_pool
+                .take(agent.caller(), item_count, ITEMS_MAX)
         else {
             return Err(Code::Busy.limit_error(
                 "the clients of this node, or of this user, have too many groups and queues",
             ));
         };
-        Ok(StateReservation { _connection_permit, _node_permit })
+        Ok(StateReservation {
+            _connection_permit,
+            _node_permit,
+        })
     }
 
     /// Reserves memory for a pull, RocketMQ's fetch request, which may long-poll.
@@ -307,14 +338,22 @@ impl Client {
         update: impl FnOnce(&mut Cursor) -> T,
     ) -> Result<T> {
         let (topic_name, partition_index) = topic_partition;
-        let topic_id = self.registry.gateway.image().topic(topic_name).map(|topic| topic.id);
+        let topic_id = self
+            .registry
+            .gateway
+            .image()
+            .topic(topic_name)
+            .map(|topic| topic.id);
         // The last leader epoch in which the partition may have lost the end of its log, or 0.
         let truncation_epoch =
             topic_id.map_or(0, |id| agent.last_truncation_epoch(id, *partition_index));
 
         let state = &mut *self.state.lock();
         let now = self.registry.now();
-        let cursor = match state.cursors.entry((group.clone(), topic_partition.clone())) {
+        let cursor = match state
+            .cursors
+            .entry((group.clone(), topic_partition.clone()))
+        {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(vacant) => {
                 let _reservation = self.reserve_state(agent, 0)?;
@@ -350,8 +389,9 @@ impl Client {
             cursor.checked_truncation_epoch = truncation_epoch;
         }
 
-        let seen_truncation_epoch =
-            cursor.initial_truncation_epoch.max(cursor.checked_truncation_epoch);
+        let seen_truncation_epoch = cursor
+            .initial_truncation_epoch
+            .max(cursor.checked_truncation_epoch);
         cursor.may_have_diverged =
             cursor.last_pull_at.is_some() && truncation_epoch > seen_truncation_epoch;
         cursor.agent = agent.clone();
@@ -379,7 +419,10 @@ impl Client {
     pub(crate) fn reset_offsets(&self, group: &Arc<str>, offsets: &[(TopicAndPartition, i64)]) {
         let mut state = self.state.lock();
         for (topic_partition, offset) in offsets {
-            if let Some(cursor) = state.cursors.get_mut(&(group.clone(), topic_partition.clone())) {
+            if let Some(cursor) = state
+                .cursors
+                .get_mut(&(group.clone(), topic_partition.clone()))
+            {
                 cursor.reset_to(*offset);
                 state.has_unflushed_offsets = true;
             }
@@ -495,13 +538,19 @@ impl ClientRegistry {
             .entry(role.clone())
             .or_default()
             .insert(client.connection_id, Arc::downgrade(client));
-        RegistryEntry { registry: self.clone(), role, connection_id: client.connection_id }
+        RegistryEntry {
+            registry: self.clone(),
+            role,
+            connection_id: client.connection_id,
+        }
     }
 
     /// The connected clients that are listed under a role.
     pub(super) fn clients_with_role(&self, role: &Role) -> Vec<Arc<Client>> {
         let clients_by_role = self.clients_by_role.lock();
-        let Some(clients) = clients_by_role.get(role) else { return Vec::new() };
+        let Some(clients) = clients_by_role.get(role) else {
+            return Vec::new();
+        };
         clients.values().filter_map(Weak::upgrade).collect()
     }
 }

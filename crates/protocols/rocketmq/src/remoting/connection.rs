@@ -155,7 +155,9 @@ impl DuplexProtocol for ClientConnection {
             input.charge_to(quota_owner);
         }
 
-        let Some(len) = frame::frame_len(input.bytes()) else { return Ok(false) };
+        let Some(len) = frame::frame_len(input.bytes()) else {
+            return Ok(false);
+        };
         // A client asks its next name server only when a connection fails.
         if self.client.registry.gateway.is_isolated() {
             return Err("the node cannot reach a majority of the cluster");
@@ -164,7 +166,11 @@ impl DuplexProtocol for ClientConnection {
         // A connection that has yet to authenticate gets a lower limit.
         let is_trusted = self.unauthenticated_slot.is_none()
             || self.client.registry.gateway.guard().is_auth_disabled();
-        let len_max = if is_trusted { FRAME_BYTES_MAX } else { STRANGER_FRAME_BYTES_MAX };
+        let len_max = if is_trusted {
+            FRAME_BYTES_MAX
+        } else {
+            STRANGER_FRAME_BYTES_MAX
+        };
         if len > len_max {
             broker::refusals::record_limit_hit(
                 Self::NAME,
@@ -173,17 +179,26 @@ impl DuplexProtocol for ClientConnection {
             return Err("a frame is too large");
         }
 
-        let Some(bytes) = input.take(len) else { return Ok(false) };
+        let Some(bytes) = input.take(len) else {
+            return Ok(false);
+        };
         self.received_frames.push_back(ReceivedFrame {
             bytes,
-            memory: self.writer.track_request_memory(len + REQUEST_OVERHEAD_BYTES),
+            memory: self
+                .writer
+                .track_request_memory(len + REQUEST_OVERHEAD_BYTES),
             deadline: self.client.registry.now() + CALL_TIME,
         });
         Ok(true)
     }
 
     fn partial_message_bytes(&self, input: &InputBuffer) -> (usize, usize) {
-        (0, frame::frame_len(input.bytes()).unwrap_or(0).min(FRAME_BYTES_MAX))
+        (
+            0,
+            frame::frame_len(input.bytes())
+                .unwrap_or(0)
+                .min(FRAME_BYTES_MAX),
+        )
     }
 
     /// Drives the connection's requests, writes the broker's own requests to the client, and runs the timers. An error closes the connection.
@@ -238,7 +253,12 @@ impl ClientConnection {
         &mut self,
         authenticated: AuthenticatedRequest,
     ) -> std::result::Result<(), CloseReason> {
-        let AuthenticatedRequest { request, memory, deadline, caller } = authenticated;
+        let AuthenticatedRequest {
+            request,
+            memory,
+            deadline,
+            caller,
+        } = authenticated;
         let caller = match caller {
             Ok(caller) => caller,
             Err(error) => {
@@ -260,7 +280,15 @@ impl ClientConnection {
 
         let client = self.client.clone();
         let agent = self.agent_for_caller(caller);
-        self.running_requests.start(Call { client, agent, request, deadline }, memory);
+        self.running_requests.start(
+            Call {
+                client,
+                agent,
+                request,
+                deadline,
+            },
+            memory,
+        );
         Ok(())
     }
 
@@ -278,7 +306,11 @@ impl ClientConnection {
                 return Ok(Some(authenticated));
             }
 
-            let Some(ReceivedFrame { bytes, memory, deadline }) = self.received_frames.pop_front()
+            let Some(ReceivedFrame {
+                bytes,
+                memory,
+                deadline,
+            }) = self.received_frames.pop_front()
             else {
                 // Give back the capacity that a burst of frames has left.
                 self.received_frames.shrink_to(16);
@@ -297,13 +329,23 @@ impl ClientConnection {
             // No listener requires authentication.
             if auth.is_auth_disabled() {
                 let caller = Ok(auth.anonymous(connection_info.address));
-                return Ok(Some(AuthenticatedRequest { request, memory, deadline, caller }));
+                return Ok(Some(AuthenticatedRequest {
+                    request,
+                    memory,
+                    deadline,
+                    caller,
+                }));
             }
 
             let auth = auth.clone();
             self.pending_authentication = Some(Box::pin(async move {
                 let caller = signature::authenticate(&auth, connection_info, &request).await;
-                AuthenticatedRequest { request, memory, deadline, caller }
+                AuthenticatedRequest {
+                    request,
+                    memory,
+                    deadline,
+                    caller,
+                }
             }));
         }
     }
@@ -339,7 +381,12 @@ impl ClientConnection {
 
         // A flush is a request about groups, and those run one at a time. So its timer runs only while none is queued.
         let can_flush = has_unflushed_offsets && self.running_requests.has_no_group_requests();
-        if has_lasted(&mut self.flush_timer, can_flush, OFFSET_FLUSH_DELAY, context) {
+        if has_lasted(
+            &mut self.flush_timer,
+            can_flush,
+            OFFSET_FLUSH_DELAY,
+            context,
+        ) {
             let client = self.client.clone();
             self.flush_timer = None;
             self.running_requests.queue_group_request(async move {

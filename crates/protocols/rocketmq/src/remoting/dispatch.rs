@@ -103,55 +103,73 @@ impl RunningRequests {
             // A pull that waits must not keep the connection from being read.
             code::PULL_MESSAGE | code::LITE_PULL_MESSAGE => {
                 let validated_pull = pull::validate(&call)?;
-                self.pulls.push(run!(None::<RequestMemory>, pull::handle, validated_pull));
+                self.pulls
+                    .push(run!(None::<RequestMemory>, pull::handle, validated_pull));
             }
             code::GET_ROUTEINFO_BY_TOPIC => {
-                call.client.respond(call.request.head, topics::topic_route(&call));
+                call.client
+                    .respond(call.request.head, topics::topic_route(&call));
             }
             code::CHECK_CLIENT_CONFIG => {
-                call.client.respond(call.request.head, filters::validate_filter(&call));
+                call.client
+                    .respond(call.request.head, filters::validate_filter(&call));
             }
             code::SEARCH_OFFSET_BY_TIMESTAMP => {
-                self.concurrent_requests.push(run!(memory, offsets::offset_for_timestamp));
+                self.concurrent_requests
+                    .push(run!(memory, offsets::offset_for_timestamp));
             }
             code::GET_MAX_OFFSET => {
-                self.concurrent_requests.push(run!(memory, offsets::max_offset));
+                self.concurrent_requests
+                    .push(run!(memory, offsets::max_offset));
             }
             code::GET_MIN_OFFSET => {
-                self.concurrent_requests.push(run!(memory, offsets::min_offset));
+                self.concurrent_requests
+                    .push(run!(memory, offsets::min_offset));
             }
             code::END_TRANSACTION => {
-                self.concurrent_requests.push(run!(memory, pending::end_transaction));
+                self.concurrent_requests
+                    .push(run!(memory, pending::end_transaction));
             }
             code::RECALL_MESSAGE => self.concurrent_requests.push(run!(memory, pending::recall)),
             code::SEND_REPLY_MESSAGE | code::SEND_REPLY_MESSAGE_V2 => {
                 self.concurrent_requests.push(run!(memory, reply::handle));
             }
             code::CONSUMER_SEND_MSG_BACK => {
-                self.concurrent_requests.push(run!(memory, retry::send_back));
+                self.concurrent_requests
+                    .push(run!(memory, retry::send_back));
             }
             code::HEART_BEAT => {
                 let groups = members::record_heartbeat(&call)?;
-                self.group_requests.push_back(run!(memory, members::complete_heartbeat, groups));
+                self.group_requests
+                    .push_back(run!(memory, members::complete_heartbeat, groups));
             }
             code::UPDATE_CONSUMER_OFFSET => {
                 offsets::buffer_commit(&call)?;
-                self.group_requests.push_back(run!(memory, offsets::complete_commit));
+                self.group_requests
+                    .push_back(run!(memory, offsets::complete_commit));
             }
             code::QUERY_CONSUMER_OFFSET => {
-                self.group_requests.push_back(run!(memory, offsets::query_committed_offset));
+                self.group_requests
+                    .push_back(run!(memory, offsets::query_committed_offset));
             }
             code::UNREGISTER_CLIENT => {
-                self.group_requests.push_back(run!(memory, members::unregister_client));
+                self.group_requests
+                    .push_back(run!(memory, members::unregister_client));
             }
             code::GET_CONSUMER_LIST_BY_GROUP => {
-                self.group_requests.push_back(run!(memory, members::list_members));
+                self.group_requests
+                    .push_back(run!(memory, members::list_members));
             }
-            code::LOCK_BATCH_MQ => self.group_requests.push_back(run!(memory, locks::lock_queues)),
+            code::LOCK_BATCH_MQ => self
+                .group_requests
+                .push_back(run!(memory, locks::lock_queues)),
             code::UNLOCK_BATCH_MQ => {
-                self.group_requests.push_back(run!(memory, locks::unlock_queues));
+                self.group_requests
+                    .push_back(run!(memory, locks::unlock_queues));
             }
-            _ => self.group_requests.push_back(run!(memory, handle_admin_request)),
+            _ => self
+                .group_requests
+                .push_back(run!(memory, handle_admin_request)),
         }
         Ok(())
     }
@@ -162,10 +180,16 @@ impl RunningRequests {
         // Only the converted batch is needed from here on, so free the frame and count the batch.
         call.request.body = bytes::Bytes::new();
         frame_memory.set(message.batch.len() + size_of::<Call>());
-        let memory =
-            MessageMemory::new(self.buffered_send_bytes.clone(), message.batch.len(), frame_memory);
+        let memory = MessageMemory::new(
+            self.buffered_send_bytes.clone(),
+            message.batch.len(),
+            frame_memory,
+        );
 
-        if !matches!(message.kind, SendKind::Transactional { .. } | SendKind::Retry) {
+        if !matches!(
+            message.kind,
+            SendKind::Transactional { .. } | SendKind::Retry
+        ) {
             self.send_queues.push(call, message, memory);
             return Ok(());
         }

@@ -43,7 +43,10 @@ pub(crate) struct RemotingError {
 
 impl Code {
     pub(crate) fn with_message(self, remark: impl Display) -> RemotingError {
-        RemotingError { code: self, remark: remark.to_string() }
+        RemotingError {
+            code: self,
+            remark: remark.to_string(),
+        }
     }
 
     /// Builds the error for a limit that was reached, and logs and counts it.
@@ -54,18 +57,29 @@ impl Code {
 
     /// Fails with [`Code::limit_error`] unless a condition holds.
     pub(crate) fn ensure_within_limit(self, condition: bool, remark: impl Display) -> Result<()> {
-        if condition { Ok(()) } else { Err(self.limit_error(remark)) }
+        if condition {
+            Ok(())
+        } else {
+            Err(self.limit_error(remark))
+        }
     }
 
     /// Fails with this code unless a condition holds.
     pub(crate) fn ensure(self, condition: bool, remark: impl Display) -> Result<()> {
-        if condition { Ok(()) } else { Err(self.with_message(remark)) }
+        if condition {
+            Ok(())
+        } else {
+            Err(self.with_message(remark))
+        }
     }
 }
 
 impl From<RemotingError> for Frame {
     fn from(RemotingError { code, remark }: RemotingError) -> Frame {
-        Frame { remark, ..Frame::new(code as i16) }
+        Frame {
+            remark,
+            ..Frame::new(code as i16)
+        }
     }
 }
 
@@ -94,7 +108,10 @@ impl From<gateway::Error> for RemotingError {
             | Kind::Unsupported
             | Kind::TimedOut => Code::Failed,
         };
-        RemotingError { code, remark: message }
+        RemotingError {
+            code,
+            remark: message,
+        }
     }
 }
 

@@ -70,7 +70,9 @@ pub(crate) struct HeaderFields {
 impl HeaderFields {
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
         let part = |range| self.text.get(range).unwrap_or_default();
-        self.spans.iter().map(move |&[name, value, end]| (part(name..value), part(value..end)))
+        self.spans
+            .iter()
+            .map(move |&[name, value, end]| (part(name..value), part(value..end)))
     }
 
     /// Returns the value of the header field `name`.
@@ -106,13 +108,18 @@ pub(crate) fn decode(mut frame: Bytes) -> Option<Request> {
     frame.try_get_u32().ok()?;
     let encoding = frame.try_get_u8().ok()?;
     let header_len = usize::try_from(frame.try_get_uint(3).ok()?).ok()?;
-    let header = frame.get(..header_len).filter(|header| header.len() <= HEADER_BYTES_MAX)?;
+    let header = frame
+        .get(..header_len)
+        .filter(|header| header.len() <= HEADER_BYTES_MAX)?;
     let request = match encoding {
         0 => parse_json_header(header)?,
         1 => parse_binary_header(header)?,
         _ => return None,
     };
-    Some(Request { body: frame.slice(header_len..), ..request })
+    Some(Request {
+        body: frame.slice(header_len..),
+        ..request
+    })
 }
 
 /// Parses a header in RocketMQ's binary encoding into a request without a body. `None` if it is malformed.
@@ -138,14 +145,25 @@ fn parse_binary_header(mut header: &[u8]) -> Option<Request> {
     let mut fields = HeaderFields::default();
     while !rest.is_empty() {
         let name_start = fields.text.len();
-        fields.text.push_str(&String::from_utf8_lossy(take(&mut rest, 2)?));
+        fields
+            .text
+            .push_str(&String::from_utf8_lossy(take(&mut rest, 2)?));
         let value_start = fields.text.len();
-        fields.text.push_str(&String::from_utf8_lossy(take(&mut rest, 4)?));
+        fields
+            .text
+            .push_str(&String::from_utf8_lossy(take(&mut rest, 4)?));
         fields.finish_field(name_start, value_start)?;
     }
 
     let language = LANGUAGES.get(language).unwrap_or(&"OTHER");
-    Some(Request { head, code, language, version, fields, body: Bytes::new() })
+    Some(Request {
+        head,
+        code,
+        language,
+        version,
+        fields,
+        body: Bytes::new(),
+    })
 }
 
 #[derive(Deserialize)]
@@ -167,12 +185,33 @@ struct JsonHeader<'a> {
 fn parse_json_header(header: &[u8]) -> Option<Request> {
     let text =
         str::from_utf8(header).map_or_else(|_| String::from_utf8_lossy(header), Cow::Borrowed);
-    let JsonHeader { code, language, version, opaque, flag, fields } =
-        serde_json::from_str(&text).ok()?;
-    let language = LANGUAGES.iter().find(|name| **name == language).unwrap_or(&"OTHER");
-    let head = RequestHead { opaque, flag, is_binary: false, suppresses_errors: false };
+    let JsonHeader {
+        code,
+        language,
+        version,
+        opaque,
+        flag,
+        fields,
+    } = serde_json::from_str(&text).ok()?;
+    let language = LANGUAGES
+        .iter()
+        .find(|name| **name == language)
+        .unwrap_or(&"OTHER");
+    let head = RequestHead {
+        opaque,
+        flag,
+        is_binary: false,
+        suppresses_errors: false,
+    };
     let fields = fields.unwrap_or_default();
-    Some(Request { head, code, language, version, fields, body: Bytes::new() })
+    Some(Request {
+        head,
+        code,
+        language,
+        version,
+        fields,
+        body: Bytes::new(),
+    })
 }
 
 impl<'de> Deserialize<'de> for HeaderFields {
@@ -256,7 +295,10 @@ pub(crate) struct Frame {
 
 impl Frame {
     pub(crate) fn new(code: i16) -> Frame {
-        Frame { code, ..Frame::default() }
+        Frame {
+            code,
+            ..Frame::default()
+        }
     }
 
     pub(crate) fn with(mut self, name: &'static str, value: impl fmt::Display) -> Frame {
@@ -266,12 +308,21 @@ impl Frame {
 
     /// A success with a body.
     pub(crate) fn with_body(body: impl fmt::Display) -> Frame {
-        Frame { body: body.to_string().into_bytes(), ..Frame::default() }
+        Frame {
+            body: body.to_string().into_bytes(),
+            ..Frame::default()
+        }
     }
 
     /// Writes the frame as the response to a request, in the request's encoding.
     pub(crate) fn answer(&self, to: RequestHead, out: &mut Vec<u8>) {
-        self.write(RequestHead { flag: RESPONSE_FLAG, ..to }, out);
+        self.write(
+            RequestHead {
+                flag: RESPONSE_FLAG,
+                ..to
+            },
+            out,
+        );
     }
 
     /// Encodes the frame as a one-way request from the broker to a client.
@@ -323,7 +374,10 @@ impl Frame {
         out.put_u32(len32(self.remark.len()));
         out.put_slice(self.remark.as_bytes());
         out.put_u32(len32(
-            self.fields.iter().map(|(name, value)| 6 + name.len() + value.len()).sum(),
+            self.fields
+                .iter()
+                .map(|(name, value)| 6 + name.len() + value.len())
+                .sum(),
         ));
 
         for (name, value) in &self.fields {

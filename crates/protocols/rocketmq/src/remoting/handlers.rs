@@ -40,5 +40,8 @@ fn offset_table(call: &Call, rows: impl IntoIterator<Item = (TopicAndPartition, 
 async fn run_concurrently<T>(
     futures: impl IntoIterator<Item = impl Future<Output = Result<T>>>,
 ) -> Result<Vec<T>> {
-    stream::iter(futures).buffered(PARALLEL_MAX).try_collect().await
+    stream::iter(futures)
+        .buffered(PARALLEL_MAX)
+        .try_collect()
+        .await
 }

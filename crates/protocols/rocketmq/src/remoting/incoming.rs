@@ -31,8 +31,9 @@ use crate::message::encoding::is_reserved_header;
 use crate::names::{DEAD_LETTER_PREFIX, create_topic_request};
 
 /// The delay of each level, from 1 on.
-const DELAY_LEVEL_SECONDS: [i64; 18] =
-    [1, 5, 10, 30, 60, 120, 180, 240, 300, 360, 420, 480, 540, 600, 1_200, 1_800, 3_600, 7_200];
+const DELAY_LEVEL_SECONDS: [i64; 18] = [
+    1, 5, 10, 30, 60, 120, 180, 240, 300, 360, 420, 480, 540, 600, 1_200, 1_800, 3_600, 7_200,
+];
 
 pub(crate) const REPLY_TO_CLIENT: &str = "REPLY_TO_CLIENT";
 
@@ -152,17 +153,23 @@ impl IncomingSend {
         )?;
 
         // RocketMQ's clients propose 4 queues by default.
-        let queues =
-            SendField::DEFAULT_QUEUES.parse(call)?.unwrap_or(4).clamp(1, DEFAULT_QUEUES_MAX);
+        let queues = SendField::DEFAULT_QUEUES
+            .parse(call)?
+            .unwrap_or(4)
+            .clamp(1, DEFAULT_QUEUES_MAX);
         let created = if SendField::TOPIC.value(call).starts_with(DEAD_LETTER_PREFIX) {
             call.agent.create_dead_letter_topic(name).await
         } else {
-            call.agent.get_or_create_topic(create_topic_request(name, Some(queues))).await
+            call.agent
+                .get_or_create_topic(create_topic_request(name, Some(queues)))
+                .await
         };
         created.map_err(|error| match error.kind {
             Failure::Denied | Failure::Unavailable => error.into(),
-            _ => Code::NoTopic
-                .with_message(format_args!("cannot create the topic {name}: {}", error.message)),
+            _ => Code::NoTopic.with_message(format_args!(
+                "cannot create the topic {name}: {}",
+                error.message
+            )),
         })
     }
 }
@@ -190,8 +197,10 @@ pub(crate) fn decode_send(call: &Call) -> Result<IncomingSend> {
                 .ok_or_else(|| Code::Illegal.with_message("the batch is malformed"))?;
             let is_normal = !topic.is_retry
                 && send_kind(call, &message.properties, now_ms)? == SendKind::Normal;
-            Code::Illegal
-                .ensure(is_normal, "a batch cannot have retries, delays or transactions")?;
+            Code::Illegal.ensure(
+                is_normal,
+                "a batch cannot have retries, delays or transactions",
+            )?;
             count += 1;
             Code::Illegal.ensure_within_limit(
                 count <= BATCH_MESSAGES_MAX,
@@ -214,7 +223,9 @@ pub(crate) fn decode_send(call: &Call) -> Result<IncomingSend> {
         append_message(&mut batch, call, &message, kind)?;
     }
 
-    let batch = batch.build().map_err(|error| Code::Illegal.with_message(error))?;
+    let batch = batch
+        .build()
+        .map_err(|error| Code::Illegal.with_message(error))?;
     Ok(IncomingSend {
         topic,
         queue_id: SendField::QUEUE.parse(call)?.unwrap_or(0),
@@ -226,13 +237,20 @@ pub(crate) fn decode_send(call: &Call) -> Result<IncomingSend> {
 
 /// The value of a property in an encoded list of properties. If a name occurs several times, the last one counts.
 pub(crate) fn find_property<'a>(properties: &'a str, name: &str) -> Option<&'a str> {
-    wire::properties(properties).filter(|(key, _)| *key == name).last().map(|(_, value)| value)
+    wire::properties(properties)
+        .filter(|(key, _)| *key == name)
+        .last()
+        .map(|(_, value)| value)
 }
 
 /// The delay of a delay level, in milliseconds. A level beyond the last counts as the last.
 pub(crate) fn delay_level_ms(level: i64) -> i64 {
     let index = usize::try_from(level.saturating_sub(1)).unwrap_or(0);
-    1_000 * DELAY_LEVEL_SECONDS.get(index).or(DELAY_LEVEL_SECONDS.last()).unwrap_or(&0)
+    1_000
+        * DELAY_LEVEL_SECONDS
+            .get(index)
+            .or(DELAY_LEVEL_SECONDS.last())
+            .unwrap_or(&0)
 }
 
 /// Derives from a message's properties whether it is normal, delayed or transactional. Fails if a delay is malformed or too long.
@@ -250,8 +268,10 @@ fn send_kind(call: &Call, properties: &str, now_ms: i64) -> Result<SendKind> {
     let mut is_transactional = false;
     for (name, value) in wire::properties(properties) {
         is_transactional |= name == "TRAN_MSG" && value.eq_ignore_ascii_case("true");
-        if let Some((_, slot)) =
-            TIME_PROPERTIES.iter().zip(&mut values).find(|(property, _)| **property == name)
+        if let Some((_, slot)) = TIME_PROPERTIES
+            .iter()
+            .zip(&mut values)
+            .find(|(property, _)| **property == name)
         {
             *slot = Some(value.trim().parse().map_err(|_| {
                 Code::Illegal
@@ -266,7 +286,9 @@ fn send_kind(call: &Call, properties: &str, now_ms: i64) -> Result<SendKind> {
         .map(delay_level_ms)
         .or(seconds.map(|seconds| seconds.saturating_mul(1_000)))
         .or(ms);
-    let deliver_at_ms = delay.map(|delay| now_ms.saturating_add(delay)).or(absolute_ms);
+    let deliver_at_ms = delay
+        .map(|delay| now_ms.saturating_add(delay))
+        .or(absolute_ms);
     Code::Illegal.ensure_within_limit(
         deliver_at_ms.is_none_or(|time| time.saturating_sub(now_ms) <= DELAY_MS_MAX),
         "the longest delay is 366 days",
@@ -283,8 +305,9 @@ fn send_kind(call: &Call, properties: &str, now_ms: i64) -> Result<SendKind> {
         "a transactional message cannot have a timer",
     )?;
     let default_ms = FIRST_CHECK_MS.min(call.gateway().config().rocketmq.check_interval_ms);
-    let requested_ms =
-        check_seconds.filter(|seconds| *seconds > 0).map(|seconds| seconds.saturating_mul(1_000));
+    let requested_ms = check_seconds
+        .filter(|seconds| *seconds > 0)
+        .map(|seconds| seconds.saturating_mul(1_000));
     Ok(SendKind::Transactional {
         check_after_ms: requested_ms.unwrap_or(default_ms).min(FIRST_CHECK_MS_MAX),
     })
@@ -314,7 +337,10 @@ fn append_message(
             }
             "TAGS" if !value.is_empty() => headers.push((TAG_HEADER, value.into())),
             "KEYS" => headers.extend(
-                value.split(' ').filter(|key| !key.is_empty()).map(|key| (KEY_HEADER, key.into())),
+                value
+                    .split(' ')
+                    .filter(|key| !key.is_empty())
+                    .map(|key| (KEY_HEADER, key.into())),
             ),
             "TRACE_CONTEXT" => headers.push((TRACE_HEADER, value.into())),
             "__SHARDINGKEY" => key = Some(value.as_bytes()).filter(|key| !key.is_empty()),
@@ -370,21 +396,32 @@ fn append_message(
             let group = find_property(&message.properties, "PGROUP")
                 .unwrap_or(SendField::GROUP.value(call));
             let is_complete = has_id && (1..=ID_BYTES_MAX).contains(&group.len());
-            Code::Illegal
-                .ensure(is_complete, "a transactional message needs an id and a producer group")?;
-            call.client.register_producer(&call.agent, group, CheckerSupport::Confirmed)?;
-            headers
-                .extend([(TRANSACTION_HEADER, "".into()), (PRODUCER_GROUP_HEADER, group.into())]);
+            Code::Illegal.ensure(
+                is_complete,
+                "a transactional message needs an id and a producer group",
+            )?;
+            call.client
+                .register_producer(&call.agent, group, CheckerSupport::Confirmed)?;
+            headers.extend([
+                (TRANSACTION_HEADER, "".into()),
+                (PRODUCER_GROUP_HEADER, group.into()),
+            ]);
         }
         SendKind::Normal | SendKind::Retry => {}
     }
 
     // The owner header says which user may later end the transaction or recall the message.
     let needs_owner = matches!(kind, SendKind::Transactional { .. } | SendKind::Delayed(_));
-    let sender = if needs_owner { call.agent.authenticated_caller() } else { None };
+    let sender = if needs_owner {
+        call.agent.authenticated_caller()
+    } else {
+        None
+    };
     headers.extend(sender.map(|sender| (OWNER_HEADER, owner_hash(sender).into())));
-    let headers: Vec<_> =
-        headers.iter().map(|(name, value)| (*name, Some(value.as_bytes()))).collect();
+    let headers: Vec<_> = headers
+        .iter()
+        .map(|(name, value)| (*name, Some(value.as_bytes())))
+        .collect();
     batch.push(
         Timestamp(call.gateway().env().clock.latest_ms()),
         key,
@@ -398,7 +435,9 @@ fn append_message(
 fn register_reply_address(call: &Call) -> String {
     let client = &call.client;
     client.state.lock().requester_entry.get_or_insert_with(|| {
-        client.registry.register(client, Role::Requester(client.connection_id))
+        client
+            .registry
+            .register(client, Role::Requester(client.connection_id))
     });
     format!("{}@{:016x}", call.gateway().node_id(), client.connection_id)
 }

@@ -26,7 +26,9 @@ impl ClientRegistry {
         let mut producers = self.clients_with_role(&Role::Producer(group.clone()));
         producers.retain(|client| {
             let state = client.state.lock();
-            let Some(membership) = state.producers.get(&group) else { return false };
+            let Some(membership) = state.producers.get(&group) else {
+                return false;
+            };
             let caller = membership.agent.caller();
             // With authentication on, only the user who sent the message may see it and decide.
             filter.accepts(membership.has_checker)
@@ -54,7 +56,8 @@ impl TransactionChecker for ClientRegistry {
         filter: ProducerFilter,
     ) -> BoxFuture<'a, bool> {
         Box::pin(std::future::ready(
-            self.send_check_to_producer(topic, half_message, filter).is_some(),
+            self.send_check_to_producer(topic, half_message, filter)
+                .is_some(),
         ))
     }
 }

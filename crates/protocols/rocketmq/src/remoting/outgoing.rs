@@ -69,14 +69,20 @@ impl MessageEncoder<'_> {
         let entry = stored.entry();
         let is_retry = self.topic.starts_with(RETRY_PREFIX);
         let record = entry.record();
-        let position =
-            MessagePosition { is_retry, partition: stored.partition, offset: stored.offset };
+        let position = MessagePosition {
+            is_retry,
+            partition: stored.partition,
+            offset: stored.offset,
+        };
         let mut message = Delivery {
             topic: self.client_topic,
             position,
             flag: 0,
             system_flag: 0,
-            born: (stored.timestamp, SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0)),
+            born: (
+                stored.timestamp,
+                SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0),
+            ),
             stored: (stored.timestamp, self.host),
             reconsume_times: 0,
             body: record.value.unwrap_or_default(),
@@ -109,13 +115,19 @@ impl MessageEncoder<'_> {
                 KEY_HEADER => keys.extend([if keys.is_empty() { "" } else { " " }, &value]),
                 BORN_HEADER => message.born.0 = value.parse().unwrap_or(stored.timestamp),
                 HOST_HEADER => {
-                    message.born.1.set_ip(value.parse().unwrap_or(Ipv4Addr::UNSPECIFIED));
+                    message
+                        .born
+                        .1
+                        .set_ip(value.parse().unwrap_or(Ipv4Addr::UNSPECIFIED));
                 }
                 FLAG_HEADER => message.flag = value.parse().unwrap_or(0),
                 TRACE_HEADER => properties.add("TRACE_CONTEXT", &value),
                 GZIP_HEADER if decompressed.is_none() => {
-                    decompressed =
-                        Some(records::codec::decompress(Codec::Gzip, message.body, BODY_BYTES_MAX));
+                    decompressed = Some(records::codec::decompress(
+                        Codec::Gzip,
+                        message.body,
+                        BODY_BYTES_MAX,
+                    ));
                 }
                 TRANSACTION_HEADER => is_transactional = true,
                 PRODUCER_GROUP_HEADER => properties.add("PGROUP", &value),
@@ -188,9 +200,13 @@ impl MessageEncoder<'_> {
             let partition = origin_partition?;
             let offset = origin_offset.filter(|offset| *offset >= 0)?;
             Some(
-                MessagePosition { is_retry: false, partition, offset }
-                    .to_message_id(self.host)
-                    .into(),
+                MessagePosition {
+                    is_retry: false,
+                    partition,
+                    offset,
+                }
+                .to_message_id(self.host)
+                .into(),
             )
         });
         if is_transactional && !is_half {
@@ -202,7 +218,10 @@ impl MessageEncoder<'_> {
             ("TIMER_DELIVER_MS", deliver_at.as_deref()),
             ("TRAN_MSG", (is_half || is_transactional).then_some("true")),
             // Go's client takes the id from here.
-            ("__transactionId__", transaction_id.or(is_transactional.then_some(&*id))),
+            (
+                "__transactionId__",
+                transaction_id.or(is_transactional.then_some(&*id)),
+            ),
             ("KEYS", Some(&*keys).filter(|keys| !keys.is_empty())),
         ];
 
@@ -218,7 +237,9 @@ impl MessageEncoder<'_> {
             properties.add("WALSER_EMPTY", "true");
         }
 
-        user_properties.iter().for_each(|(name, value)| properties.add(name, value));
+        user_properties
+            .iter()
+            .for_each(|(name, value)| properties.add(name, value));
         message.write(out);
     }
 }
@@ -232,7 +253,12 @@ pub(crate) fn transaction_id(topic: &str, partition: i32, offset: i64, message_i
     format!(
         "{}:{}",
         to_client_name(topic),
-        PendingMessageHandle { partition, offset, deliver_at_ms: 0, message_id }
+        PendingMessageHandle {
+            partition,
+            offset,
+            deliver_at_ms: 0,
+            message_id
+        }
     )
 }
 
@@ -252,15 +278,23 @@ pub(crate) fn transaction_check_request(
         offset: half_message.offset,
     };
     let transaction = transaction_id(topic, half_message.partition, half_message.offset, id);
-    MessageEncoder { topic, client_topic: &client_topic, host, is_dead_letter_topic: false }
-        .write_message(half_message, Some(&transaction), &mut body);
-    Frame { body, ..Frame::new(CHECK_TRANSACTION) }
-        .with("topic", &client_topic)
-        .with("commitLogOffset", position.to_commit_log_offset())
-        .with("tranStateTableOffset", half_message.offset)
-        .with("msgId", id)
-        .with("offsetMsgId", position.to_message_id(host))
-        .with("transactionId", transaction)
+    MessageEncoder {
+        topic,
+        client_topic: &client_topic,
+        host,
+        is_dead_letter_topic: false,
+    }
+    .write_message(half_message, Some(&transaction), &mut body);
+    Frame {
+        body,
+        ..Frame::new(CHECK_TRANSACTION)
+    }
+    .with("topic", &client_topic)
+    .with("commitLogOffset", position.to_commit_log_offset())
+    .with("tranStateTableOffset", half_message.offset)
+    .with("msgId", id)
+    .with("offsetMsgId", position.to_message_id(host))
+    .with("transactionId", transaction)
 }
 
 /// Builds the response to a send whose first message was stored at this partition and offset. For a single message with an id, it also records a trace event, and adds a recall handle if the message is delayed.
@@ -271,17 +305,24 @@ pub(crate) fn send_response(
     first_offset: i64,
 ) -> Frame {
     let id_at = |offset| {
-        MessagePosition { is_retry: message.topic.is_retry, partition, offset }
-            .to_message_id(call.client.listener_address.host)
+        MessagePosition {
+            is_retry: message.topic.is_retry,
+            partition,
+            offset,
+        }
+        .to_message_id(call.client.listener_address.host)
     };
     let mut ids = id_at(first_offset);
     (first_offset + 1..)
         .take(message.count - 1)
         .for_each(|offset| ids.extend([",", &id_at(offset)]));
 
-    let mut frame = Frame { fields: vec![("msgId", ids)], ..Frame::default() }
-        .with("queueId", partition)
-        .with("queueOffset", first_offset);
+    let mut frame = Frame {
+        fields: vec![("msgId", ids)],
+        ..Frame::default()
+    }
+    .with("queueId", partition)
+    .with("queueOffset", first_offset);
     if message.count != 1 {
         return frame;
     }
@@ -316,5 +357,8 @@ pub(crate) fn send_response(
 
 /// Encodes a recall handle. The client parses it, so it has Apache RocketMQ's form, with Walser's handle in place of the message id.
 fn recall_handle(topic: &str, handle: &PendingMessageHandle<'_>) -> String {
-    BASE64_URL_SAFE.encode(format!("v1 {topic} {BROKER_NAME} {} {handle}", handle.deliver_at_ms))
+    BASE64_URL_SAFE.encode(format!(
+        "v1 {topic} {BROKER_NAME} {} {handle}",
+        handle.deliver_at_ms
+    ))
 }

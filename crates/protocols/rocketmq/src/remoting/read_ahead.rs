@@ -26,7 +26,10 @@ pub(crate) struct ReadKey {
 impl ReadKey {
     pub(crate) fn new(topic: TopicId, filter: &Expression) -> ReadKey {
         let hasher = BuildHasherDefault::<DefaultHasher>::new();
-        ReadKey { topic, filter_hash: hasher.hash_one((filter.kind, &filter.expression)) }
+        ReadKey {
+            topic,
+            filter_hash: hasher.hash_one((filter.kind, &filter.expression)),
+        }
     }
 }
 
@@ -49,7 +52,12 @@ pub(crate) struct ReadAhead {
 
 impl ReadAhead {
     pub(crate) fn new(key: ReadKey, pulled: PullResult, read_at: Duration) -> ReadAhead {
-        ReadAhead { key, pulled, read_at, memory_permit: None }
+        ReadAhead {
+            key,
+            pulled,
+            read_at,
+            memory_permit: None,
+        }
     }
 
     pub(crate) fn is_fresh(&self, now: Duration) -> bool {
@@ -62,7 +70,10 @@ impl ReadAhead {
     }
 
     fn first_offset(&self) -> i64 {
-        self.pulled.messages.first().map_or(self.pulled.next, |message| message.offset)
+        self.pulled
+            .messages
+            .first()
+            .map_or(self.pulled.next, |message| message.offset)
     }
 
     /// Whether further messages would not fit in a pull.
@@ -95,7 +106,11 @@ impl ReadAhead {
     pub(crate) fn take(&mut self, limit: PullLimit) -> PullResult {
         let fitting = self.fitting_count(limit);
         let messages = self.pulled.messages.drain(..fitting).collect();
-        PullResult { messages, next: self.first_offset(), ..self.pulled }
+        PullResult {
+            messages,
+            next: self.first_offset(),
+            ..self.pulled
+        }
     }
 
     /// Prepares the read-ahead messages to be retained until the next pull, and reserves their memory from `memory_pool`, which has a permit for each byte. `None` if there is not enough.

@@ -77,7 +77,11 @@ impl SendQueues {
             }
         };
 
-        queue.push_back(PendingSend { call, message, _memory: memory });
+        queue.push_back(PendingSend {
+            call,
+            message,
+            _memory: memory,
+        });
         self.linger.record_send();
         if fills_batch(queue) {
             self.linger.record_full_batch();
@@ -103,7 +107,10 @@ impl SendQueues {
                 return;
             }
             let is_lingering = !self.linger.has_enough_sends()
-                && self.linger_timer.as_mut().is_some_and(|timer| timer.poll(context).is_pending());
+                && self
+                    .linger_timer
+                    .as_mut()
+                    .is_some_and(|timer| timer.poll(context).is_pending());
             if is_lingering {
                 return;
             }
@@ -115,7 +122,9 @@ impl SendQueues {
     fn start_batches(&mut self) {
         let mut started = 0;
         for key in self.ready.drain(..) {
-            let Some(queue) = self.queues.get_mut(&key) else { continue };
+            let Some(queue) = self.queues.get_mut(&key) else {
+                continue;
+            };
             let len_before = queue.len();
             let sends = take_next_batch(queue);
             let count = len_before - queue.len();
@@ -191,11 +200,19 @@ async fn store_batch(sends: &[PendingSend]) -> Result<StoredBatch> {
         gateway::merge_batches(sends.iter().map(|send| &send.message.batch))?
     };
 
-    let deferral =
-        if message.kind == SendKind::Normal { Deferral::None } else { Deferral::Delayed };
-    let first_offset =
-        call.agent.send(&topic, partition, batch, deferral, call.time_left()).await?;
-    Ok(StoredBatch { partition, first_offset })
+    let deferral = if message.kind == SendKind::Normal {
+        Deferral::None
+    } else {
+        Deferral::Delayed
+    };
+    let first_offset = call
+        .agent
+        .send(&topic, partition, batch, deferral, call.time_left())
+        .await?;
+    Ok(StoredBatch {
+        partition,
+        first_offset,
+    })
 }
 
 /// Responds to each send of a batch with its own offset, or with the batch's error.
@@ -203,7 +220,12 @@ fn respond_to_sends(sends: &[PendingSend], outcome: &Result<StoredBatch>) {
     let mut offset_delta = 0;
     for PendingSend { call, message, .. } in sends {
         let response = outcome.clone().map(|stored| {
-            send_response(call, message, stored.partition, stored.first_offset + offset_delta)
+            send_response(
+                call,
+                message,
+                stored.partition,
+                stored.first_offset + offset_delta,
+            )
         });
         call.client.respond(call.request.head, response);
         offset_delta += i64::try_from(message.count).unwrap_or(0);
@@ -225,7 +247,11 @@ impl MessageMemory {
         request_memory: RequestMemory,
     ) -> MessageMemory {
         total.fetch_add(bytes, Relaxed);
-        MessageMemory { total, bytes, _load: request_memory }
+        MessageMemory {
+            total,
+            bytes,
+            _load: request_memory,
+        }
     }
 }
 

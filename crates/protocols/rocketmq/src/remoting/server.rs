@@ -27,9 +27,14 @@ impl RemotingServer {
         let registry = Arc::new(ClientRegistry::new(gateway));
         let gateway = &registry.gateway;
         let driver = gateway.extension::<Driver>();
-        driver.transaction_checkers.lock().push(Arc::<ClientRegistry>::downgrade(&registry));
+        driver
+            .transaction_checkers
+            .lock()
+            .push(Arc::<ClientRegistry>::downgrade(&registry));
         // This fails only if the node has such a server already.
-        let _ = driver.notification_sink.set(Arc::<ClientRegistry>::downgrade(&registry));
+        let _ = driver
+            .notification_sink
+            .set(Arc::<ClientRegistry>::downgrade(&registry));
         let service =
             ConnectionAcceptor::new(registry.connection_counts.clone(), gateway.connections())
                 .supervised_by(gateway.env().supervisor.clone());
@@ -38,10 +43,14 @@ impl RemotingServer {
 
     /// Accepts the connections of a listener until the server stops. Drops a connection if its address has too many unauthenticated ones, or if its TLS handshake fails.
     pub fn listen(&self, listener: Listener, tls: Tls) {
-        let Ok(bound_address) = listener.local_address() else { return };
+        let Ok(bound_address) = listener.local_address() else {
+            return;
+        };
         let registry = self.registry.clone();
-        let endpoint =
-            Arc::new(advertised_endpoint(&self.registry.gateway.config(), bound_address));
+        let endpoint = Arc::new(advertised_endpoint(
+            &self.registry.gateway.config(),
+            bound_address,
+        ));
         self.service.listen(listener, move |stream, peer| {
             let registry = registry.clone();
             let endpoint = endpoint.clone();
@@ -93,9 +102,11 @@ fn advertised_endpoint(config: &BrokerConfig, bound: SocketAddr) -> Endpoint {
         let listeners = || config.advertised_listeners.iter();
         let for_clients = listeners().find(|listener| listener.name != config.node_listener);
         match for_clients.or(listeners().next()) {
-            Some(kafka) if bound.ip().is_unspecified() => {
-                broker::config::Listener { port: bound.port(), ..kafka.clone() }.host_and_port()
+            Some(kafka) if bound.ip().is_unspecified() => broker::config::Listener {
+                port: bound.port(),
+                ..kafka.clone()
             }
+            .host_and_port(),
             _ => bound.to_string(),
         }
     });

@@ -22,9 +22,10 @@ pub(crate) async fn authenticate(
     connection_info: ConnectionInfo,
     request: &Request,
 ) -> Result<Caller> {
-    let (Some(user), Some(signature)) =
-        (request.fields.get("AccessKey"), request.fields.get(SIGNATURE))
-    else {
+    let (Some(user), Some(signature)) = (
+        request.fields.get("AccessKey"),
+        request.fields.get(SIGNATURE),
+    ) else {
         return Err(
             Code::Forbidden.with_message("this broker needs an access key and a secret key")
         );
@@ -36,18 +37,25 @@ pub(crate) async fn authenticate(
             && (name != "SecurityToken" || request.language != "GO")
             && (name != UNSIGNED_FIELD || request.version > UNSIGNED_FIELD_LAST_VERSION)
     };
-    let mut fields: Vec<_> = request.fields.iter().filter(|(name, _)| is_signed(name)).collect();
+    let mut fields: Vec<_> = request
+        .fields
+        .iter()
+        .filter(|(name, _)| is_signed(name))
+        .collect();
     fields.sort_unstable();
 
-    let parts: Vec<_> =
-        fields.iter().map(|(_, value)| value.as_bytes()).chain([&*request.body]).collect();
+    let parts: Vec<_> = fields
+        .iter()
+        .map(|(_, value)| value.as_bytes())
+        .chain([&*request.body])
+        .collect();
     let signature = BASE64_STANDARD.decode(signature).unwrap_or_default();
-    auth.log_in_signed(user, &parts.concat(), &signature, connection_info).await.map_err(|error| {
-        match error {
+    auth.log_in_signed(user, &parts.concat(), &signature, connection_info)
+        .await
+        .map_err(|error| match error {
             LoginError::TooWeak(requirement) => Code::Forbidden.with_message(requirement),
             LoginError::Failed(_) => {
                 Code::Forbidden.with_message("the access key or the secret key is wrong")
             }
-        }
-    })
+        })
 }

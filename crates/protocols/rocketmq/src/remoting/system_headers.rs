@@ -20,16 +20,27 @@ const ORIGINS: [(&str, &str); 3] = [
 
 /// The header that stores a system property of a producer's message, if it is stored.
 pub(crate) fn header_of(property: &str) -> Option<&'static str> {
-    DELAYS.iter().find(|(name, _)| *name == property).map(|(_, header)| *header)
+    DELAYS
+        .iter()
+        .find(|(name, _)| *name == property)
+        .map(|(_, header)| *header)
 }
 
 /// Like [`header_of`], for a message that a consumer sends back. That also keeps the properties in `ORIGINS`.
 pub(crate) fn retry_header_of(property: &str) -> Option<&'static str> {
-    DELAYS.iter().chain(&ORIGINS).find(|(name, _)| *name == property).map(|(_, header)| *header)
+    DELAYS
+        .iter()
+        .chain(&ORIGINS)
+        .find(|(name, _)| *name == property)
+        .map(|(_, header)| *header)
 }
 
 pub(crate) fn property_of(header: &str) -> Option<&'static str> {
-    DELAYS.iter().chain(&ORIGINS).find(|(_, name)| *name == header).map(|(property, _)| *property)
+    DELAYS
+        .iter()
+        .chain(&ORIGINS)
+        .find(|(_, name)| *name == header)
+        .map(|(property, _)| *property)
 }
 
 pub(crate) fn is_delay(header: &str) -> bool {

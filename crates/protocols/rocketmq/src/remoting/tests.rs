@@ -13,9 +13,14 @@ use super::wire::{self, MessagePosition};
 
 fn json_frame(header: &str, body: &[u8]) -> Bytes {
     let len = |len: usize| u32::try_from(len).unwrap().to_be_bytes();
-    [&len(4 + header.len() + body.len())[..], &len(header.len()), header.as_bytes(), body]
-        .concat()
-        .into()
+    [
+        &len(4 + header.len() + body.len())[..],
+        &len(header.len()),
+        header.as_bytes(),
+        body,
+    ]
+    .concat()
+    .into()
 }
 
 #[test]
@@ -23,8 +28,14 @@ fn a_json_header_gives_its_fields_as_text() {
     let header = r#"{"code":310,"extFields":{"i":"a\u0001b","e":3,"m":false,"n":null},"language":"GO","opaque":7,"x":[1]}"#;
     let request = decode(json_frame(header, b"body")).unwrap();
     let fields: Vec<_> = request.fields.iter().collect();
-    assert_eq!(fields, [("i", "a\u{1}b"), ("e", "3"), ("m", "false"), ("n", "")]);
-    assert_eq!((request.code, request.language, &*request.body), (310, "GO", &b"body"[..]));
+    assert_eq!(
+        fields,
+        [("i", "a\u{1}b"), ("e", "3"), ("m", "false"), ("n", "")]
+    );
+    assert_eq!(
+        (request.code, request.language, &*request.body),
+        (310, "GO", &b"body"[..])
+    );
 }
 
 #[test]
@@ -96,10 +107,23 @@ fn delivered(topic: &str, headers: &[(&str, &str)]) -> (u8, BTreeMap<String, Str
     let all = [("rocketmq.id", "ID")].iter().chain(headers);
     let all = Vec::from_iter(all.map(|(name, value)| (*name, Some(value.as_bytes()))));
     let mut batch = records::BatchBuilder::new(records::Codec::None);
-    let bytes = batch.push(records::Timestamp(1), None, Some(b"x"), &all).build().unwrap();
+    let bytes = batch
+        .push(records::Timestamp(1), None, Some(b"x"), &all)
+        .build()
+        .unwrap();
     let batch = records::batches(&bytes).next().unwrap().unwrap();
-    let record = batch.uncompressed_records(usize::MAX).unwrap().to_vec().into();
-    let stored = gateway::StoredRecord { partition: 0, offset: 0, timestamp: 1, count: 1, record };
+    let record = batch
+        .uncompressed_records(usize::MAX)
+        .unwrap()
+        .to_vec()
+        .into();
+    let stored = gateway::StoredRecord {
+        partition: 0,
+        offset: 0,
+        timestamp: 1,
+        count: 1,
+        record,
+    };
     let host = "0.0.0.0:0".parse().unwrap();
     let source = MessageEncoder {
         topic,
@@ -111,12 +135,22 @@ fn delivered(topic: &str, headers: &[(&str, &str)]) -> (u8, BTreeMap<String, Str
 
     // The body and the topic have one byte each.
     let properties = wire::properties(str::from_utf8(&out[93..]).unwrap());
-    (out[39], properties.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
+    (
+        out[39],
+        properties
+            .map(|(name, value)| (name.to_owned(), value.to_owned()))
+            .collect(),
+    )
 }
 
 #[test]
 fn a_delay_arrives_as_its_producer_has_asked_for_it() {
-    for name in ["DELAY", "TIMER_DELAY_SEC", "TIMER_DELAY_MS", "TIMER_DELIVER_MS"] {
+    for name in [
+        "DELAY",
+        "TIMER_DELAY_SEC",
+        "TIMER_DELAY_MS",
+        "TIMER_DELIVER_MS",
+    ] {
         let header = system_headers::header_of(name).unwrap();
         assert_eq!(delivered("t", &[(header, "3")]).1[name], "3");
     }
@@ -125,10 +159,17 @@ fn a_delay_arrives_as_its_producer_has_asked_for_it() {
 
 #[test]
 fn a_committed_message_names_its_transaction() {
-    let headers = [("rocketmq.transaction", ""), ("rocketmq.producer.group", "shop")];
+    let headers = [
+        ("rocketmq.transaction", ""),
+        ("rocketmq.producer.group", "shop"),
+    ];
     let (flag, properties) = delivered("t", &headers);
     assert_eq!(
-        (flag, &*properties["PGROUP"], &*properties["__transactionId__"]),
+        (
+            flag,
+            &*properties["PGROUP"],
+            &*properties["__transactionId__"]
+        ),
         (8, "shop", "ID")
     );
 }
@@ -136,15 +177,28 @@ fn a_committed_message_names_its_transaction() {
 #[test]
 fn retries_and_dead_letters_name_their_first_delivery() {
     let origin = |topic, headers: &[_]| delivered(topic, headers).1.remove("ORIGIN_MESSAGE_ID");
-    let first = MessagePosition { is_retry: false, partition: 2, offset: 7 }
-        .to_message_id("0.0.0.0:0".parse().unwrap());
-    let letter = [("__dlq.errors.partition", "2"), ("__dlq.errors.offset", "7")];
+    let first = MessagePosition {
+        is_retry: false,
+        partition: 2,
+        offset: 7,
+    }
+    .to_message_id("0.0.0.0:0".parse().unwrap());
+    let letter = [
+        ("__dlq.errors.partition", "2"),
+        ("__dlq.errors.offset", "7"),
+    ];
     assert_eq!(origin("dlq.g", &letter), Some(first.clone()));
     assert_eq!(origin("t", &letter), None);
-    assert_eq!(origin("walser-retry.g", &[("rocketmq.retry", "1 t 2 7 t")]), Some(first));
+    assert_eq!(
+        origin("walser-retry.g", &[("rocketmq.retry", "1 t 2 7 t")]),
+        Some(first)
+    );
 
     // A consumer that sends the whole message back does not say where it was.
-    let whole = [("rocketmq.retry", "1 t 0 -1 t"), ("rocketmq.origin.id", "OLD")];
+    let whole = [
+        ("rocketmq.retry", "1 t 0 -1 t"),
+        ("rocketmq.origin.id", "OLD"),
+    ];
     assert_eq!(origin("walser-retry.g", &whole).as_deref(), Some("OLD"));
     assert_eq!(origin("walser-retry.g", &whole[..1]), None);
 }

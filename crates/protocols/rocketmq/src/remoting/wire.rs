@@ -88,11 +88,18 @@ pub(crate) fn unpack(body: &[u8], system_flag: i32, bytes_max: usize) -> Option<
             let mut plain = Vec::new();
             // One byte more than the limit shows whether the body exceeds it.
             let limit = u64::from(len32(bytes_max)) + 1;
-            flate2::read::ZlibDecoder::new(body).take(limit).read_to_end(&mut plain).ok()?;
+            flate2::read::ZlibDecoder::new(body)
+                .take(limit)
+                .read_to_end(&mut plain)
+                .ok()?;
             plain.into()
         }
-        (true, 1) => records::codec::decompress(Codec::Lz4, body, bytes_max).ok()?.into(),
-        (true, 2) => records::codec::decompress(Codec::Zstd, body, bytes_max).ok()?.into(),
+        (true, 1) => records::codec::decompress(Codec::Lz4, body, bytes_max)
+            .ok()?
+            .into(),
+        (true, 2) => records::codec::decompress(Codec::Zstd, body, bytes_max)
+            .ok()?
+            .into(),
         (true, _) => return None,
     };
     Some(plain).filter(|body| body.len() <= bytes_max)
@@ -128,11 +135,17 @@ impl MessagePosition {
         let address = u128::from(host.ip().to_bits()) << 32 | u128::from(host.port());
         let bits = address << 64 | u128::from(self.to_commit_log_offset().cast_unsigned());
         let mut id = String::with_capacity(32);
-        let digits = bits.to_be_bytes().into_iter().flat_map(|byte| [byte >> 4, byte & 15]);
-        id.extend(
-            digits
-                .map(|digit| char::from(if digit < 10 { b'0' + digit } else { b'A' + digit - 10 })),
-        );
+        let digits = bits
+            .to_be_bytes()
+            .into_iter()
+            .flat_map(|byte| [byte >> 4, byte & 15]);
+        id.extend(digits.map(|digit| {
+            char::from(if digit < 10 {
+                b'0' + digit
+            } else {
+                b'A' + digit - 10
+            })
+        }));
         id
     }
 }

@@ -51,10 +51,16 @@ impl BackupRetention {
     /// Returns the ids to retain among comparable backups: the last few, and the newest of each recent day, week and month.
     fn retained_in_series(self, newest_first: &[&Backup]) -> BTreeSet<String> {
         let mut retained_ids = BTreeSet::from_iter(
-            newest_first.iter().take(self.last.max(1)).map(|backup| backup.id.clone()),
+            newest_first
+                .iter()
+                .take(self.last.max(1))
+                .map(|backup| backup.id.clone()),
         );
-        for (count, format) in [(self.daily, "%F"), (self.weekly, "%G-%V"), (self.monthly, "%Y-%m")]
-        {
+        for (count, format) in [
+            (self.daily, "%F"),
+            (self.weekly, "%G-%V"),
+            (self.monthly, "%Y-%m"),
+        ] {
             let mut periods = BTreeSet::new();
             let is_newest_of_period = |backup: &&&Backup| {
                 let time = jiff::Timestamp::from_millisecond(backup.began_ms).unwrap_or_default();
@@ -81,14 +87,21 @@ mod tests {
     fn check(keep: BackupRetention, all: &str, expected: &str) {
         let backup = |word: &str| {
             let time: jiff::Timestamp =
-                format!("2027-01-{}:00Z", word.trim_end_matches(['!', '*'])).parse().unwrap();
+                format!("2027-01-{}:00Z", word.trim_end_matches(['!', '*']))
+                    .parse()
+                    .unwrap();
             let mut backup = Backup {
                 id: word.to_owned(),
                 began_ms: time.as_millisecond(),
                 ..Backup::default()
             };
-            backup.vanished.extend(word.ends_with('!').then(String::new));
-            backup.selection.topics.extend(word.ends_with('*').then(String::new));
+            backup
+                .vanished
+                .extend(word.ends_with('!').then(String::new));
+            backup
+                .selection
+                .topics
+                .extend(word.ends_with('*').then(String::new));
             backup
         };
         let kept = keep.retained_ids(&Vec::from_iter(all.split(' ').map(backup)));
@@ -100,13 +113,27 @@ mod tests {
         let all = "02T01 03T01 04T01 05T01 20T01 20T23";
         check(BackupRetention::default(), all, "20T23");
         check(
-            BackupRetention { last: 2, monthly: 5, ..BackupRetention::default() },
+            BackupRetention {
+                last: 2,
+                monthly: 5,
+                ..BackupRetention::default()
+            },
             all,
             "20T01 20T23",
         );
-        check(BackupRetention { daily: 3, ..BackupRetention::default() }, all, "04T01 05T01 20T23");
         check(
-            BackupRetention { weekly: 3, ..BackupRetention::default() },
+            BackupRetention {
+                daily: 3,
+                ..BackupRetention::default()
+            },
+            all,
+            "04T01 05T01 20T23",
+        );
+        check(
+            BackupRetention {
+                weekly: 3,
+                ..BackupRetention::default()
+            },
             all,
             "03T01 05T01 20T23",
         );
@@ -114,7 +141,10 @@ mod tests {
 
     #[test]
     fn a_lesser_backup_displaces_no_other() {
-        let keep = BackupRetention { daily: 1, ..BackupRetention::default() };
+        let keep = BackupRetention {
+            daily: 1,
+            ..BackupRetention::default()
+        };
         check(keep, "01T01 02T01! 03T01! 04T01*", "01T01 03T01! 04T01*");
         check(keep, "01T01! 02T01", "02T01");
     }

@@ -10,15 +10,20 @@ use super::*;
 /// Stores a partition with an object for each text, and a batch for each letter: `r` is a record, and `t` one of a transaction.
 /// `c` commits that, and `a` aborts it. The timestamps are the offsets.
 pub(crate) async fn store(objects: &[&str]) -> (Bucket, SavedPartition) {
-    let bucket =
-        Bucket::open(&Sim::new(1).env(), &BucketConfig::from_url("file:///backups")).unwrap();
+    let bucket = Bucket::open(
+        &Sim::new(1).env(),
+        &BucketConfig::from_url("file:///backups"),
+    )
+    .unwrap();
     let folder = RemotePartition::new(&bucket, "cluster/topic/0");
     let mut manifest = Manifest::default();
     let mut end = Offset::ZERO;
     for letters in objects {
         let mut draft = ObjectBuilder::starting_at(end);
         for letter in letters.chars() {
-            draft.add(&records::Batch::parse(&batch(letter, end)).unwrap()).unwrap();
+            draft
+                .add(&records::Batch::parse(&batch(letter, end)).unwrap())
+                .unwrap();
             end = end.next();
         }
         let (entry, content) = draft.finish(&[], LeaderEpoch::ZERO, 0);
@@ -28,7 +33,15 @@ pub(crate) async fn store(objects: &[&str]) -> (Bucket, SavedPartition) {
 
     let bytes = manifest.objects.iter().map(|it| it.bytes).sum();
     let manifest = folder.put_manifest(&mut manifest, 0).await.ok();
-    (bucket, SavedPartition { end: end.0, bytes, manifest, ..SavedPartition::default() })
+    (
+        bucket,
+        SavedPartition {
+            end: end.0,
+            bytes,
+            manifest,
+            ..SavedPartition::default()
+        },
+    )
 }
 
 fn batch(letter: char, offset: Offset) -> Vec<u8> {
@@ -36,7 +49,9 @@ fn batch(letter: char, offset: Offset) -> Vec<u8> {
     let plain = BatchBuilder::new(Codec::None).base_offset(offset);
     let mut batch = match letter {
         'r' => plain,
-        't' => plain.producer(ProducerId(7), ProducerEpoch(0), 0).transactional(),
+        't' => plain
+            .producer(ProducerId(7), ProducerEpoch(0), 0)
+            .transactional(),
         _ => {
             let mut markers = TxnMarkerBuilder {
                 bytes: Vec::new(),
@@ -44,9 +59,14 @@ fn batch(letter: char, offset: Offset) -> Vec<u8> {
                 leader_epoch: LeaderEpoch::ZERO,
                 timestamp: time,
             };
-            let result =
-                if letter == 'c' { TransactionResult::Commit } else { TransactionResult::Abort };
-            markers.push(ProducerId(7), ProducerEpoch(0), result).unwrap();
+            let result = if letter == 'c' {
+                TransactionResult::Commit
+            } else {
+                TransactionResult::Abort
+            };
+            markers
+                .push(ProducerId(7), ProducerEpoch(0), result)
+                .unwrap();
             return markers.bytes;
         }
     };
@@ -66,7 +86,11 @@ async fn read(
     let mut text = String::new();
     while let Some(all) = reader.next_batches().await? {
         for batch in batches(&all).flatten() {
-            let record = batch.records(batch.record_section()).next().unwrap().unwrap();
+            let record = batch
+                .records(batch.record_section())
+                .next()
+                .unwrap()
+                .unwrap();
             let letter = match EndTxnMarker::parse(&record) {
                 Ok(marker) if marker.committed => 'c',
                 Ok(_) => 'a',
@@ -85,22 +109,48 @@ async fn read(
 #[tokio::test]
 async fn a_lost_abort_does_not_become_a_commit() {
     let (bucket, saved) = store(&["rt", "tar", "tc"]).await;
-    let lost =
-        saved.object_prefix(&bucket).object_key(&list_objects(&bucket, &saved).await.unwrap()[1]);
+    let lost = saved
+        .object_prefix(&bucket)
+        .object_key(&list_objects(&bucket, &saved).await.unwrap()[1]);
     bucket.delete(&[lost]).await.unwrap();
 
-    assert!(read(&bucket, &saved, 0, OnLostObject::Fail).await.unwrap_err().is_lost_object());
-    assert_eq!(read(&bucket, &saved, 0, OnLostObject::Skip).await.unwrap(), "rta  tc");
-    assert_eq!(read(&bucket, &saved, 2, OnLostObject::Skip).await.unwrap(), "  a  tc");
-    assert_eq!(read(&bucket, &saved, 6, OnLostObject::Fail).await.unwrap(), "      c");
+    assert!(
+        read(&bucket, &saved, 0, OnLostObject::Fail)
+            .await
+            .unwrap_err()
+            .is_lost_object()
+    );
+    assert_eq!(
+        read(&bucket, &saved, 0, OnLostObject::Skip).await.unwrap(),
+        "rta  tc"
+    );
+    assert_eq!(
+        read(&bucket, &saved, 2, OnLostObject::Skip).await.unwrap(),
+        "  a  tc"
+    );
+    assert_eq!(
+        read(&bucket, &saved, 6, OnLostObject::Fail).await.unwrap(),
+        "      c"
+    );
 }
 
 #[tokio::test]
 async fn the_names_replace_a_lost_manifest_only_if_they_have_its_size() {
     let (bucket, saved) = store(&["rr", "tc"]).await;
     bucket.delete(saved.manifest.as_slice()).await.unwrap();
-    assert_eq!(read(&bucket, &saved, 0, OnLostObject::Fail).await.unwrap(), "rrtc");
+    assert_eq!(
+        read(&bucket, &saved, 0, OnLostObject::Fail).await.unwrap(),
+        "rrtc"
+    );
 
-    let other = SavedPartition { bytes: saved.bytes + 1, ..saved };
-    assert!(read(&bucket, &other, 0, OnLostObject::Fail).await.unwrap_err().is_lost_object());
+    let other = SavedPartition {
+        bytes: saved.bytes + 1,
+        ..saved
+    };
+    assert!(
+        read(&bucket, &other, 0, OnLostObject::Fail)
+            .await
+            .unwrap_err()
+            .is_lost_object()
+    );
 }

@@ -34,14 +34,19 @@ impl RestorePlan<'_> {
     /// During the restore, the topics belong to a paused mirror (a replication link without a source), which keeps them read-only. The `Open` step promotes that mirror, which makes them writable. The `End` step deletes it.
     #[env::boxed]
     pub async fn run(&mut self) -> Result<(), BackupError> {
-        let stage =
-            self.client.fetch_image().await?.mirror(&self.mirror_name).map(|mirror| mirror.stage);
+        let stage = self
+            .client
+            .fetch_image()
+            .await?
+            .mirror(&self.mirror_name)
+            .map(|mirror| mirror.stage);
         if stage.is_some() && self.options.on_loss == OnLostObject::Skip {
             self.problems.push("the interrupted run may have skipped more; 'walser backup verify' names the lost objects".to_owned());
         }
         // In these stages, an interrupted run has already restored everything.
         if !matches!(stage, Some(MirrorStage::Opening | MirrorStage::Promoted)) {
-            self.send_step(RestoreStep::Begin(self.command.clone())).await?;
+            self.send_step(RestoreStep::Begin(self.command.clone()))
+                .await?;
             self.create_topics().await?;
             let end_offsets = self.restore_partitions().await?;
             self.restore_group_offsets(&end_offsets).await?;
@@ -64,7 +69,11 @@ impl RestorePlan<'_> {
     }
 
     fn encode_request(&self, step: RestoreStep) -> Vec<u8> {
-        RestoreRequest { mirror: self.mirror_name.clone(), step }.encode()
+        RestoreRequest {
+            mirror: self.mirror_name.clone(),
+            step,
+        }
+        .encode()
     }
 
     async fn send_step(&self, step: RestoreStep) -> Result<(), BackupError> {
@@ -92,10 +101,14 @@ impl RestorePlan<'_> {
     /// Creates the planned topics. One that the cluster rejects as invalid is dropped from the plan, and named in `problems`.
     async fn create_topics(&mut self) -> Result<(), BackupError> {
         for topic in std::mem::take(&mut self.topics) {
-            match self.send_step(RestoreStep::Create(topic.new_topic.clone())).await {
+            match self
+                .send_step(RestoreStep::Create(topic.new_topic.clone()))
+                .await
+            {
                 Ok(()) => self.topics.push(topic),
                 Err(BackupError::Rejected(error)) if error.kind == gateway::Kind::Invalid => {
-                    self.problems.push(format!("{}: {}", topic.name(), error.message));
+                    self.problems
+                        .push(format!("{}: {}", topic.name(), error.message));
                 }
                 Err(error) => return Err(error),
             }
@@ -105,18 +118,28 @@ impl RestorePlan<'_> {
 
     /// Restores the records of all partitions, and returns the end offset of each. A topic with a lost object is deleted again, so that the others can become writable. Adds a message to `problems` for everything that could not be restored.
     async fn restore_partitions(&mut self) -> Result<HashMap<TopicPartition, i64>, BackupError> {
-        let has_all_topics =
-            |image: &Image| self.topics.iter().all(|topic| image.topic(topic.name()).is_some());
-        let image = self.wait_for_image(&has_all_topics, "a topic was deleted meanwhile").await?;
+        let has_all_topics = |image: &Image| {
+            self.topics
+                .iter()
+                .all(|topic| image.topic(topic.name()).is_some())
+        };
+        let image = self
+            .wait_for_image(&has_all_topics, "a topic was deleted meanwhile")
+            .await?;
 
         let plan = &*self;
         let mut restores = Vec::new();
         for topic in &plan.topics {
-            let Some(topic_id) = image.topic(topic.name()).map(|topic| topic.id) else { continue };
+            let Some(topic_id) = image.topic(topic.name()).map(|topic| topic.id) else {
+                continue;
+            };
             for partition in &topic.partitions {
                 let topic_partition = TopicPartition::new(topic.name(), partition.saved.partition);
                 restores.push(async move {
-                    (topic_partition, plan.restore_partition(topic_id, partition).await)
+                    (
+                        topic_partition,
+                        plan.restore_partition(topic_id, partition).await,
+                    )
                 });
             }
         }
@@ -135,8 +158,9 @@ impl RestorePlan<'_> {
                     loss_messages.extend(restored.loss_messages);
                 }
                 Err(error) if error.is_lost_object() => {
-                    loss_messages
-                        .push(format!("{error}; --incomplete restores the rest of that topic"));
+                    loss_messages.push(format!(
+                        "{error}; --incomplete restores the rest of that topic"
+                    ));
                     damaged_topics.insert(topic_partition.topic.to_string());
                 }
                 Err(error) => return Err(error),
@@ -150,7 +174,8 @@ impl RestorePlan<'_> {
             Backup::read(self.bucket, &self.backup_id).await?;
             self.send_step(RestoreStep::Discard(topic.id)).await?;
         }
-        self.topics.retain(|topic| !damaged_topics.contains(topic.name()));
+        self.topics
+            .retain(|topic| !damaged_topics.contains(topic.name()));
         self.problems.extend(loss_messages);
         end_offsets.retain(|topic_partition, _| !damaged_topics.contains(&*topic_partition.topic));
         Ok(end_offsets)
@@ -163,9 +188,15 @@ impl RestorePlan<'_> {
         topic: TopicId,
         planned: &PlannedPartition,
     ) -> Result<RestoredPartition, BackupError> {
-        let PlannedPartition { saved: saved_partition, restore_point, .. } = planned;
+        let PlannedPartition {
+            saved: saved_partition,
+            restore_point,
+            ..
+        } = planned;
         // An empty append returns the log end offset, where an interrupted restore resumes.
-        let mut log_end_offset = self.append(topic, saved_partition.partition, 0, &[]).await?;
+        let mut log_end_offset = self
+            .append(topic, saved_partition.partition, 0, &[])
+            .await?;
 
         let mut reader = PartitionReader::open(
             self.bucket,
@@ -178,8 +209,9 @@ impl RestorePlan<'_> {
         while let Some(mut batches) = reader.next_batches().await? {
             while !batches.is_empty() {
                 let chunk = batches.split_to(next_append_len(&batches));
-                log_end_offset =
-                    self.append(topic, saved_partition.partition, log_end_offset, &chunk).await?;
+                log_end_offset = self
+                    .append(topic, saved_partition.partition, log_end_offset, &chunk)
+                    .await?;
             }
         }
         // The log ends earlier if the backup's last object was lost. A commit marker could then commit a transaction that was aborted.
@@ -193,7 +225,10 @@ impl RestorePlan<'_> {
                 )
                 .await?;
         }
-        Ok(RestoredPartition { end_offset: log_end_offset, loss_messages: reader.loss_messages })
+        Ok(RestoredPartition {
+            end_offset: log_end_offset,
+            loss_messages: reader.loss_messages,
+        })
     }
 
     /// Sends batches of a backup to the partition's leader, which appends them with their original offsets. The leader rejects them if its log ends before `min_log_end`, because it has then lost restored records. Returns the acknowledged log end offset.
@@ -210,8 +245,10 @@ impl RestorePlan<'_> {
             from: min_log_end,
             batches: STANDARD.encode(batches),
         });
-        let log_end_offset =
-            self.client.call_leader(topic, partition, self.encode_request(step)).await?;
+        let log_end_offset = self
+            .client
+            .call_leader(topic, partition, self.encode_request(step))
+            .await?;
         log_end_offset.ok_or_else(|| malformed("the topic was deleted meanwhile"))
     }
 
@@ -220,11 +257,20 @@ impl RestorePlan<'_> {
     /// New topics get them at creation. But an interrupted run may have created a topic earlier, when its records were young enough to need no override.
     async fn apply_config_overrides(&self) -> Result<(), BackupError> {
         let admin = Admin::new(self.client.cluster);
-        for topic in self.topics.iter().filter(|topic| !topic.overridden_settings.is_empty()) {
+        for topic in self
+            .topics
+            .iter()
+            .filter(|topic| !topic.overridden_settings.is_empty())
+        {
             let changes = Vec::from_iter(topic.overridden_settings.keys().filter_map(|setting| {
-                Some((*setting, ConfigChange::Set(topic.new_topic.configs.get(*setting)?.clone())))
+                Some((
+                    *setting,
+                    ConfigChange::Set(topic.new_topic.configs.get(*setting)?.clone()),
+                ))
             }));
-            admin.alter_configs(&ConfigResource::topic(topic.name()), &changes).await?;
+            admin
+                .alter_configs(&ConfigResource::topic(topic.name()), &changes)
+                .await?;
         }
         Ok(())
     }
@@ -238,7 +284,9 @@ impl RestorePlan<'_> {
         for (group, offsets) in &self.group_offsets {
             let mut offsets = offsets.clone();
             offsets.retain_mut(|committed| {
-                let Some(end) = end_offsets.get(&committed.topic_partition) else { return false };
+                let Some(end) = end_offsets.get(&committed.topic_partition) else {
+                    return false;
+                };
                 committed.offset = committed.offset.min(Offset(*end));
                 true
             });

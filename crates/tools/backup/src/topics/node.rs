@@ -132,14 +132,22 @@ impl RestoreRequest {
             }
             RestoreStep::Discard(topic) if !image.is_restoring(topic) => Ok(()),
             RestoreStep::Discard(topic) => {
-                match replicas.delete_topics(vec![topic], &broker::SubmitMode::Apply).await.pop() {
+                match replicas
+                    .delete_topics(vec![topic], &broker::SubmitMode::Apply)
+                    .await
+                    .pop()
+                {
                     Some(Err(error)) => Err(unavailable(error)),
                     _ => Ok(()),
                 }
             }
             RestoreStep::Open => {
-                change_mirror(replicas, mirror_name, MirrorChange::EnterStage(MirrorStage::Opening))
-                    .await
+                change_mirror(
+                    replicas,
+                    mirror_name,
+                    MirrorChange::EnterStage(MirrorStage::Opening),
+                )
+                .await
             }
             RestoreStep::End if mirror.is_none() => Ok(()),
             RestoreStep::End => change_mirror(replicas, mirror_name, MirrorChange::Delete).await,
@@ -150,16 +158,29 @@ impl RestoreRequest {
 
 async fn change_mirror(replicas: &Replicas, mirror: &str, change: MirrorChange) -> Result<()> {
     let operation = Operation::Mirror(MirrorOperation::Change(mirror.to_owned(), change));
-    replicas.node.submit_update(operation).await?.map_err(|error| Kind::Conflict.error(error))
+    replicas
+        .node
+        .submit_update(operation)
+        .await?
+        .map_err(|error| Kind::Conflict.error(error))
 }
 
 /// Creates a topic for a restore. The topic belongs to `mirror`, a paused replication link that keeps it read-only until the restore ends.
 ///
 /// First applies the deny ACLs of `sources`, the topics that the records come from, to the new topic. It does the same for `queue_topic`, the AMQP queue that an operator will copy them to. So the restore exposes no records.
 async fn create_restored_topic(replicas: &Replicas, mirror: &str, topic: NewTopic) -> Result<()> {
-    let NewTopic { name, configs, replication_factor, partitions, sources, queue_topic } = topic;
-    Kind::Invalid
-        .ensure(!broker::is_internal(&name), "An internal topic cannot be restored by itself.")?;
+    let NewTopic {
+        name,
+        configs,
+        replication_factor,
+        partitions,
+        sources,
+        queue_topic,
+    } = topic;
+    Kind::Invalid.ensure(
+        !broker::is_internal(&name),
+        "An internal topic cannot be restored by itself.",
+    )?;
     let requested = CreateTopic {
         name,
         partitions: i32::try_from(partitions.len()).ok(),
@@ -167,20 +188,32 @@ async fn create_restored_topic(replicas: &Replicas, mirror: &str, topic: NewTopi
         configs,
         ..CreateTopic::default()
     };
-    let topic =
-        replicas.resolve_new_topic(requested).map_err(|error| Kind::Invalid.error(error))?;
+    let topic = replicas
+        .resolve_new_topic(requested)
+        .map_err(|error| Kind::Invalid.error(error))?;
 
     for source in &sources {
         replicas.node.protect_copies(source, &topic.name).await?;
-        if let Some(queue_topic) = queue_topic.as_ref().filter(|queue_topic| *queue_topic != source)
+        if let Some(queue_topic) = queue_topic
+            .as_ref()
+            .filter(|queue_topic| *queue_topic != source)
         {
             replicas.node.protect_copies(source, queue_topic).await?;
         }
     }
     // There is no source cluster, so there is no source topic id.
-    let adoption =
-        Adoption { topic, source_id: Uuid::nil(), settings: BTreeMap::new(), partitions };
-    change_mirror(replicas, mirror, MirrorChange::AdoptTopic(Box::new(adoption))).await
+    let adoption = Adoption {
+        topic,
+        source_id: Uuid::nil(),
+        settings: BTreeMap::new(),
+        partitions,
+    };
+    change_mirror(
+        replicas,
+        mirror,
+        MirrorChange::AdoptTopic(Box::new(adoption)),
+    )
+    .await
 }
 
 /// Appends those of the request's batches that the log lacks, with their original offsets. The topic must still belong to `mirror`, the paused mirror of this restore. Waits for the in-sync replicas, and returns the log end offset.
@@ -189,8 +222,9 @@ async fn append_restored_batches(
     mirror: &str,
     request: AppendRequest,
 ) -> Result<Offset> {
-    let partition =
-        replicas.topic(TopicRef::Id(request.topic))?.leader_partition(request.partition)?;
+    let partition = replicas
+        .topic(TopicRef::Id(request.topic))?
+        .leader_partition(request.partition)?;
     let epoch = partition.leader_epoch();
     let image = replicas.node.image();
     let belongs_to_restore = image
@@ -198,8 +232,10 @@ async fn append_restored_batches(
         .and_then(|topic| topic.mirror.as_ref())
         .is_some_and(|state| state.mirror == mirror);
     let is_restoring = image.is_restoring(request.topic);
-    Kind::Conflict
-        .ensure(belongs_to_restore && is_restoring, "The topic was opened or deleted meanwhile.")?;
+    Kind::Conflict.ensure(
+        belongs_to_restore && is_restoring,
+        "The topic was opened or deleted meanwhile.",
+    )?;
     Kind::Unavailable.ensure(
         partition.is_mirror() && !replicas.node.is_cut_off_from_quorum(),
         "The partition has another leader.",
@@ -208,27 +244,38 @@ async fn append_restored_batches(
     let leader = partition.clone();
     let append = replicas.cold_reads.run(move || -> Result<Offset> {
         let log_end = leader.log().map_err(unavailable)?.log_end();
-        Kind::Conflict
-            .ensure(log_end.0 >= request.from, "The partition has lost restored records.")?;
+        Kind::Conflict.ensure(
+            log_end.0 >= request.from,
+            "The partition has lost restored records.",
+        )?;
 
-        let bytes =
-            STANDARD.decode(&request.batches).map_err(|error| Kind::Invalid.error(error))?;
+        let bytes = STANDARD
+            .decode(&request.batches)
+            .map_err(|error| Kind::Invalid.error(error))?;
         let new_batches = batches_from_offset(&bytes.into(), log_end);
         if new_batches.is_empty() {
             return Ok(log_end);
         }
         Kind::Invalid.ensure(
-            records::batches(&new_batches).flatten().all(|batch| batch.header.leader_epoch < epoch),
+            records::batches(&new_batches)
+                .flatten()
+                .all(|batch| batch.header.leader_epoch < epoch),
             "A batch has too high a leader epoch.",
         )?;
         // The batches of a mirror may use the disk's reserve, which the producers of other topics rely on.
-        Kind::Unavailable.ensure(!leader.storage().dir.is_full(), "The leader's disk is full.")?;
+        Kind::Unavailable.ensure(
+            !leader.storage().dir.is_full(),
+            "The leader's disk is full.",
+        )?;
         Ok(leader.append_mirrored(&new_batches, epoch)?.info.log_end)
     });
     let log_end = append.await.map_err(unavailable)??;
 
-    let outcome =
-        env::clock::timeout(REPLICATION_TIMEOUT, wait_for_acks(&partition, log_end, epoch)).await;
+    let outcome = env::clock::timeout(
+        REPLICATION_TIMEOUT,
+        wait_for_acks(&partition, log_end, epoch),
+    )
+    .await;
     outcome
         .ok_or_else(|| unavailable("Too few replicas are in sync."))?
         .map(|()| log_end)

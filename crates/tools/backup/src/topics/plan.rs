@@ -22,8 +22,10 @@ use crate::source::ClusterClient;
 /// Retention must leave consumers at least this long to read the oldest restored record.
 const RETAINED_MS_MIN: u64 = 86_400_000;
 /// These name the nodes of the topic's old replicas.
-const REASSIGNMENT_THROTTLE_KEYS: [&str; 2] =
-    ["leader.replication.throttled.replicas", "follower.replication.throttled.replicas"];
+const REASSIGNMENT_THROTTLE_KEYS: [&str; 2] = [
+    "leader.replication.throttled.replicas",
+    "follower.replication.throttled.replicas",
+];
 
 /// Which topics to restore, and how.
 #[derive(Clone, Debug, Default)]
@@ -94,7 +96,9 @@ impl PlannedTopic {
     /// Overrides a setting of the new topic with `value`, and remembers its `original` value for the report.
     fn override_setting(&mut self, setting: &'static str, original: u64, value: i64) {
         self.overridden_settings.insert(setting, original);
-        self.new_topic.configs.insert(setting.to_owned(), value.to_string());
+        self.new_topic
+            .configs
+            .insert(setting.to_owned(), value.to_string());
     }
 
     /// Disables `retention.bytes` or `retention.ms` if it would delete restored records at once, or within a day.
@@ -104,13 +108,19 @@ impl PlannedTopic {
         }
 
         if let Some(retention_bytes) = self.log_config.retention_bytes
-            && self.partitions.iter().any(|partition| partition.saved.bytes > retention_bytes)
+            && self
+                .partitions
+                .iter()
+                .any(|partition| partition.saved.bytes > retention_bytes)
         {
             self.override_setting("retention.bytes", retention_bytes, -1);
         }
 
-        let oldest_ms =
-            self.partitions.iter().filter_map(|partition| partition.oldest_timestamp_ms).min();
+        let oldest_ms = self
+            .partitions
+            .iter()
+            .filter_map(|partition| partition.oldest_timestamp_ms)
+            .min();
         let age_ms = oldest_ms
             .map(|timestamp_ms| u64::try_from(now_ms.saturating_sub(timestamp_ms)).unwrap_or(0));
         if let Some(retention_ms) = self.log_config.retention_ms
@@ -209,7 +219,10 @@ impl<'a> RestorePlan<'a> {
         };
         let cluster_image = plan.client.fetch_image().await?;
         for topic in selected_topics {
-            match plan.plan_topic(topic, backup, backup_image, &cluster_image).await {
+            match plan
+                .plan_topic(topic, backup, backup_image, &cluster_image)
+                .await
+            {
                 Ok(planned) => plan.topics.push(planned),
                 Err(BackupError::Conflict(obstacle)) => plan.problems.push(obstacle),
                 Err(error) => return Err(error),
@@ -314,20 +327,28 @@ impl<'a> RestorePlan<'a> {
             .unwrap_or_default();
         configs.retain(|key, _| !REASSIGNMENT_THROTTLE_KEYS.contains(&key.as_str()));
         let log_config = TopicConfig::effective(
-            &BrokerConfig::default().with_cluster_configs(cluster_image).0,
+            &BrokerConfig::default()
+                .with_cluster_configs(cluster_image)
+                .0,
             &configs,
         )
         .log;
 
-        let mut sources = backup_image.policy().acls().copy_sources().sources_of(&topic.name);
+        let mut sources = backup_image
+            .policy()
+            .acls()
+            .copy_sources()
+            .sources_of(&topic.name);
         sources.insert(&topic.name);
         // A partition that is being reassigned has both its old and its new replicas.
         let replication_factor = (0..)
             .zip(&topic.partitions)
-            .map(|(partition_index, partition)| match topic.reassignments.get(&partition_index) {
-                Some(reassignment) => reassignment.origin.len().max(reassignment.target.len()),
-                None => partition.replicas.len(),
-            })
+            .map(
+                |(partition_index, partition)| match topic.reassignments.get(&partition_index) {
+                    Some(reassignment) => reassignment.origin.len().max(reassignment.target.len()),
+                    None => partition.replicas.len(),
+                },
+            )
             .min()
             .filter(|count| {
                 topic.has_fixed_replication_factor && *count <= cluster_image.brokers().count()
@@ -339,7 +360,10 @@ impl<'a> RestorePlan<'a> {
             partitions: partitions
                 .iter()
                 .map(|planned| {
-                    (planned.saved.start, planned.saved.last.map_or(0, |last| last.epoch))
+                    (
+                        planned.saved.start,
+                        planned.saved.last.map_or(0, |last| last.epoch),
+                    )
                 })
                 .collect(),
             sources: sources
@@ -367,10 +391,20 @@ impl<'a> RestorePlan<'a> {
         backup: &Backup,
         partitions: &[PlannedPartition],
     ) {
-        if self.options.until_ms.is_some_and(|until_ms| until_ms > backup.time_ms()) {
-            self.warnings.push(format!("the backup of {} ends before that time", topic.name));
+        if self
+            .options
+            .until_ms
+            .is_some_and(|until_ms| until_ms > backup.time_ms())
+        {
+            self.warnings.push(format!(
+                "the backup of {} ends before that time",
+                topic.name
+            ));
         }
-        if partitions.iter().all(|planned| planned.end_offset() <= planned.saved.start) {
+        if partitions
+            .iter()
+            .all(|planned| planned.end_offset() <= planned.saved.start)
+        {
             self.warnings.push(format!(
                 "this restores no record of {}; --id chooses another backup",
                 topic.name
@@ -382,9 +416,14 @@ impl<'a> RestorePlan<'a> {
     ///
     /// Each restore attaches its topics to a mirror of its own (a paused replication link). That mirror's `cluster_id` field holds the restore's command line.
     fn check_name_available(&self, name: &str, cluster_image: &Image) -> Result<(), BackupError> {
-        let Some(topic) = cluster_image.topic(name) else { return Ok(()) };
+        let Some(topic) = cluster_image.topic(name) else {
+            return Ok(());
+        };
         let owning_mirror = topic.mirror.as_ref().map_or("", |state| &state.mirror);
-        match cluster_image.mirror(owning_mirror).filter(|mirror| mirror.is_restore()) {
+        match cluster_image
+            .mirror(owning_mirror)
+            .filter(|mirror| mirror.is_restore())
+        {
             _ if owning_mirror == self.mirror_name => Ok(()),
             Some(other_restore) => Err(BackupError::Conflict(format!(
                 "the topic {name} belongs to an unfinished restore; go on with {}, or delete the topic and the mirror {owning_mirror}",
@@ -416,23 +455,24 @@ impl<'a> RestorePlan<'a> {
             problem => self.problems.extend(problem),
         }
 
-        let planned =
-            match self.inspect_objects(saved_partition).await.map_err(|error| {
-                error.in_partition(&saved_partition.topic, saved_partition.partition)
-            }) {
-                Err(error) if error.is_lost_object() && on_loss == OnLostObject::Fail => {
-                    return Err(incomplete_error(error.to_string()));
+        let planned = match self
+            .inspect_objects(saved_partition)
+            .await
+            .map_err(|error| error.in_partition(&saved_partition.topic, saved_partition.partition))
+        {
+            Err(error) if error.is_lost_object() && on_loss == OnLostObject::Fail => {
+                return Err(incomplete_error(error.to_string()));
+            }
+            Err(error) if error.is_lost_object() => {
+                self.problems.push(error.to_string());
+                PlannedPartition {
+                    saved: saved_partition.emptied(),
+                    restore_point: RestorePoint::at_offset(saved_partition.end),
+                    oldest_timestamp_ms: None,
                 }
-                Err(error) if error.is_lost_object() => {
-                    self.problems.push(error.to_string());
-                    PlannedPartition {
-                        saved: saved_partition.emptied(),
-                        restore_point: RestorePoint::at_offset(saved_partition.end),
-                        oldest_timestamp_ms: None,
-                    }
-                }
-                outcome => outcome?,
-            };
+            }
+            outcome => outcome?,
+        };
         if saved_partition.is_compacted && planned.end_offset() < saved_partition.end {
             return Err(BackupError::Conflict(format!(
                 "{} is compacted, so it may have dropped the values of that time; choose an earlier backup with --id instead of --until",
@@ -453,7 +493,10 @@ impl<'a> RestorePlan<'a> {
             let object_prefix = saved_partition.object_prefix(self.bucket);
             let existing_names: HashSet<String> =
                 object_prefix.list_names().await?.into_iter().collect();
-            if let Some(lost) = entries.iter().find(|entry| !existing_names.contains(&entry.name)) {
+            if let Some(lost) = entries
+                .iter()
+                .find(|entry| !existing_names.contains(&entry.name))
+            {
                 return Err(BucketError::Missing(object_prefix.object_key(lost)).into());
             }
         }
@@ -474,7 +517,9 @@ impl<'a> RestorePlan<'a> {
         Ok(PlannedPartition {
             saved: saved_partition.clone(),
             restore_point,
-            oldest_timestamp_ms: self.first_batch_timestamp(saved_partition, &entries).await?,
+            oldest_timestamp_ms: self
+                .first_batch_timestamp(saved_partition, &entries)
+                .await?,
         })
     }
 
@@ -484,8 +529,14 @@ impl<'a> RestorePlan<'a> {
         saved_partition: &SavedPartition,
         entries: &[archive::ManifestEntry],
     ) -> Result<Option<i64>, BackupError> {
-        let Some(first) = entries.first() else { return Ok(None) };
-        match saved_partition.object_prefix(self.bucket).get_object(first).await {
+        let Some(first) = entries.first() else {
+            return Ok(None);
+        };
+        match saved_partition
+            .object_prefix(self.bucket)
+            .get_object(first)
+            .await
+        {
             Ok(object) => Ok(object
                 .batches(Offset(saved_partition.start))
                 .next()
@@ -500,9 +551,14 @@ impl<'a> RestorePlan<'a> {
     ///
     /// The first omits a topic that an interrupted run has begun to restore: finishing would make that incomplete topic writable. The second has an `--until` time that leaves out transactional records while it restores several partitions: it could restore only a part of a transaction.
     fn check_consistency(&self, cluster_image: &Image) -> Result<(), BackupError> {
-        if cluster_image.topics_of_mirror(&self.mirror_name).any(|started_topic| {
-            self.topics.iter().all(|planned| planned.name() != &*started_topic.name)
-        }) {
+        if cluster_image
+            .topics_of_mirror(&self.mirror_name)
+            .any(|started_topic| {
+                self.topics
+                    .iter()
+                    .all(|planned| planned.name() != &*started_topic.name)
+            })
+        {
             // `problems` says why the topic could not be planned this time.
             return Err(BackupError::Conflict(self.problems.join("; ")));
         }
@@ -525,14 +581,22 @@ impl<'a> RestorePlan<'a> {
         &mut self,
         coordinator_state: &CoordinatorState,
     ) -> Result<(), BackupError> {
-        for PlannedPartition { saved, restore_point, .. } in
-            self.topics.iter_mut().flat_map(|topic| &mut topic.partitions)
+        for PlannedPartition {
+            saved,
+            restore_point,
+            ..
+        } in self
+            .topics
+            .iter_mut()
+            .flat_map(|topic| &mut topic.partitions)
         {
             // Records of the transaction may be missing, and a marker would commit only a part of it.
             if saved.ends_early() || restore_point.drops_transactions {
                 continue;
             }
-            let Some(last_batch) = saved.last else { continue };
+            let Some(last_batch) = saved.last else {
+                continue;
+            };
 
             let mut markers = TxnMarkerBuilder {
                 bytes: std::mem::take(&mut restore_point.extra_batches),
@@ -541,8 +605,11 @@ impl<'a> RestorePlan<'a> {
                 timestamp: Timestamp(saved.newest_ms.unwrap_or(-1)),
             };
 
-            for producer in
-                coordinator_state.decided_commits.get(&saved.key()).into_iter().flatten()
+            for producer in coordinator_state
+                .decided_commits
+                .get(&saved.key())
+                .into_iter()
+                .flatten()
             {
                 markers.push(producer.id, producer.epoch, TransactionResult::Commit)?;
             }
@@ -566,18 +633,28 @@ impl<'a> RestorePlan<'a> {
             }
             for topic in &mut self.topics {
                 let mut is_behind = false;
-                for PlannedPartition { saved, restore_point, .. } in &topic.partitions {
-                    let Some(position) = positions.remove(&saved.key()) else { continue };
+                for PlannedPartition {
+                    saved,
+                    restore_point,
+                    ..
+                } in &topic.partitions
+                {
+                    let Some(position) = positions.remove(&saved.key()) else {
+                        continue;
+                    };
                     is_behind |= position.offset.0 < restore_point.end_offset;
-                    self.group_offsets.entry(group.clone()).or_default().push(CommittedOffset {
-                        topic_partition: TopicPartition::new(topic.name(), saved.partition),
-                        offset: position
-                            .offset
-                            .min(Offset(restore_point.end_offset))
-                            .max(Offset(saved.start)),
-                        leader_epoch: None,
-                        metadata: position.metadata,
-                    });
+                    self.group_offsets
+                        .entry(group.clone())
+                        .or_default()
+                        .push(CommittedOffset {
+                            topic_partition: TopicPartition::new(topic.name(), saved.partition),
+                            offset: position
+                                .offset
+                                .min(Offset(restore_point.end_offset))
+                                .max(Offset(saved.start)),
+                            leader_epoch: None,
+                            metadata: position.metadata,
+                        });
                 }
                 // The group has yet to read some restored records, so compaction must not remove their tombstones.
                 if is_behind {

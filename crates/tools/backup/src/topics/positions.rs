@@ -53,14 +53,21 @@ impl CoordinatorState {
         image: &Image,
     ) -> Result<CoordinatorState, BackupError> {
         let partitions_of = |topic: &str| {
-            Vec::from_iter(backup.partitions.iter().filter(|partition| partition.topic == topic))
+            Vec::from_iter(
+                backup
+                    .partitions
+                    .iter()
+                    .filter(|partition| partition.topic == topic),
+            )
         };
         let mut state = CoordinatorState::default();
 
         // If the partitions do not end at one consistent snapshot, a commit marker could commit a later transaction.
         if backup.moment_ms.is_some() {
             for partition in partitions_of(TRANSACTION_STATE_TOPIC) {
-                state.replay_transaction_state(bucket, partition, image).await?;
+                state
+                    .replay_transaction_state(bucket, partition, image)
+                    .await?;
             }
         }
         for partition in partitions_of(OFFSETS_TOPIC) {
@@ -82,7 +89,9 @@ impl CoordinatorState {
     ) -> Result<(), BackupError> {
         let mut states = BTreeMap::new();
         let problems = replay_partition(bucket, saved_partition, &mut |_, record| {
-            let state = record.value.and_then(|value| transactions::schema::decode(value).ok());
+            let state = record
+                .value
+                .and_then(|value| transactions::schema::decode(value).ok());
             states.insert(record.key.map(<[u8]>::to_vec), state);
         })
         .await?;
@@ -93,7 +102,12 @@ impl CoordinatorState {
         }
 
         for state in states.into_values().flatten() {
-            let TransactionPhase::Ending { committed: true, marker, partitions, .. } = state.phase
+            let TransactionPhase::Ending {
+                committed: true,
+                marker,
+                partitions,
+                ..
+            } = state.phase
             else {
                 continue;
             };
@@ -115,7 +129,9 @@ impl CoordinatorState {
     ) -> Result<(), BackupError> {
         let mut pending = HashMap::<ProducerId, PendingOffsets>::new();
         let problems = replay_partition(bucket, saved_partition, &mut |header, record| {
-            let producer = header.producer_id.filter(|_| header.attributes.is_transactional());
+            let producer = header
+                .producer_id
+                .filter(|_| header.attributes.is_transactional());
             if header.attributes.is_control() {
                 let ended_offsets = producer.and_then(|producer_id| pending.remove(&producer_id));
                 return self.apply_pending_offsets(
@@ -125,7 +141,9 @@ impl CoordinatorState {
                 );
             }
 
-            let Some((group, key, position)) = decode_offset_commit(record, image) else { return };
+            let Some((group, key, position)) = decode_offset_commit(record, image) else {
+                return;
+            };
             if let Some(producer) = producer {
                 return pending
                     .entry(producer)
@@ -133,7 +151,9 @@ impl CoordinatorState {
                     .extend(position.map(|position| ((group, key), position)));
             }
             // A plain commit overrides the pending offsets of earlier transactions, whenever those end.
-            pending.values_mut().for_each(|offsets| drop(offsets.remove(&(group.clone(), key))));
+            pending
+                .values_mut()
+                .for_each(|offsets| drop(offsets.remove(&(group.clone(), key))));
             let positions = self.groups.entry(group).or_default();
             positions.remove(&key);
             positions.extend(position.map(|position| (key, position)));
@@ -141,8 +161,10 @@ impl CoordinatorState {
         .await?;
 
         // Commits that were decided but have no marker yet count too, unless the backup lacks a part of this partition.
-        let committing_producers =
-            self.decided_commits.remove(&saved_partition.key()).unwrap_or_default();
+        let committing_producers = self
+            .decided_commits
+            .remove(&saved_partition.key())
+            .unwrap_or_default();
         if problems.is_empty() {
             for producer in committing_producers {
                 self.apply_pending_offsets(pending.remove(&producer.id));
@@ -172,14 +194,24 @@ impl CoordinatorState {
         self.problems.extend(problems);
 
         // AMQP queues store their state here too, under names with control characters, which no share group can have.
-        for (name, id, offset) in
-            shard.start_offsets().filter(|(name, ..)| !name.contains(char::is_control))
+        for (name, id, offset) in shard
+            .start_offsets()
+            .filter(|(name, ..)| !name.contains(char::is_control))
         {
-            let positions =
-                self.groups.entry(Group { id: name.to_owned(), is_share: true }).or_default();
+            let positions = self
+                .groups
+                .entry(Group {
+                    id: name.to_owned(),
+                    is_share: true,
+                })
+                .or_default();
             positions.insert(
                 (Uuid::from_bytes(id.topic), id.partition),
-                GroupOffset { offset, metadata: None, committed_ms: None },
+                GroupOffset {
+                    offset,
+                    metadata: None,
+                    committed_ms: None,
+                },
             );
         }
         Ok(())
@@ -192,7 +224,9 @@ fn decode_offset_commit(
     record: &Record<'_>,
     image: &Image,
 ) -> Option<(Group, PartitionKey, Option<GroupOffset>)> {
-    let GroupKey::Offset(key) = decode_key(record.key?).ok()? else { return None };
+    let GroupKey::Offset(key) = decode_key(record.key?).ok()? else {
+        return None;
+    };
     let topic = image.topic(&key.topic)?.id.0;
 
     let committed = record.value.map(decode_offset).transpose().ok()?;
@@ -204,7 +238,14 @@ fn decode_offset_commit(
         metadata: Some(commit.metadata.into()),
         committed_ms: Some(commit.commit_timestamp.0),
     });
-    Some((Group { id: key.group, is_share: false }, (topic, key.partition), position))
+    Some((
+        Group {
+            id: key.group,
+            is_share: false,
+        },
+        (topic, key.partition),
+        position,
+    ))
 }
 
 /// Calls `visit` for each record of a backed-up partition. Returns a message for each range of records that is missing.
@@ -224,12 +265,20 @@ async fn replay_partition(
     .await?;
     while let Some(bytes) = reader.next_batches().await? {
         for batch in batches(&bytes).flatten() {
-            let record_bytes =
-                batch.uncompressed_records(DECOMPRESSED_BYTES_MAX).map_err(malformed)?;
-            batch.records(&record_bytes).flatten().for_each(|record| visit(&batch.header, &record));
+            let record_bytes = batch
+                .uncompressed_records(DECOMPRESSED_BYTES_MAX)
+                .map_err(malformed)?;
+            batch
+                .records(&record_bytes)
+                .flatten()
+                .for_each(|record| visit(&batch.header, &record));
         }
     }
-    Ok(reader.loss_messages.into_iter().chain(saved_partition.describe_missing_records()).collect())
+    Ok(reader
+        .loss_messages
+        .into_iter()
+        .chain(saved_partition.describe_missing_records())
+        .collect())
 }
 
 impl CoordinatorState {
@@ -240,8 +289,10 @@ impl CoordinatorState {
         for (group, positions) in &mut self.groups {
             for (key, position) in positions {
                 if position.committed_ms.is_none_or(|ms| ms > until_ms) {
-                    let earlier_position =
-                        earlier.groups.get(group).and_then(|positions| positions.get(key));
+                    let earlier_position = earlier
+                        .groups
+                        .get(group)
+                        .and_then(|positions| positions.get(key));
                     position.offset = earlier_position
                         .map_or(Offset::ZERO, |earlier_position| earlier_position.offset);
                     position.metadata = earlier_position

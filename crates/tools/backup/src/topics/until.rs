@@ -24,7 +24,11 @@ pub(super) struct RestorePoint {
 
 impl RestorePoint {
     pub(super) fn at_offset(end: i64) -> RestorePoint {
-        RestorePoint { unchanged_end: end, end_offset: end, ..RestorePoint::default() }
+        RestorePoint {
+            unchanged_end: end,
+            end_offset: end,
+            ..RestorePoint::default()
+        }
     }
 
     /// Finds where a point-in-time restore of a partition ends: before the first record with a timestamp after `time_ms`. Reads on from there to learn whether that leaves out transactional batches. `entries` are the partition's objects.
@@ -77,7 +81,9 @@ impl RestorePoint {
             return Ok(());
         }
 
-        let record_bytes = batch.uncompressed_records(DECOMPRESSED_BYTES_MAX).map_err(malformed)?;
+        let record_bytes = batch
+            .uncompressed_records(DECOMPRESSED_BYTES_MAX)
+            .map_err(malformed)?;
         let mut builder = BatchBuilder::new(header.codec())
             .base_offset(header.base_offset)
             .leader_epoch(header.leader_epoch);
@@ -87,8 +93,9 @@ impl RestorePoint {
             .take_while(|record| record.timestamp(header).0 <= time_ms)
         {
             builder.push_record(record.timestamp(header), &record);
-            self.end_offset =
-                self.end_offset.max(header.base_offset.0 + i64::from(record.offset_delta) + 1);
+            self.end_offset = self
+                .end_offset
+                .max(header.base_offset.0 + i64::from(record.offset_delta) + 1);
         }
         if self.end_offset > self.unchanged_end {
             self.extra_batches = builder.build().map_err(malformed)?.into();
@@ -115,7 +122,10 @@ mod tests {
                 .unwrap();
             assert_eq!(
                 cut,
-                RestorePoint { drops_transactions, ..RestorePoint::at_offset(end) },
+                RestorePoint {
+                    drops_transactions,
+                    ..RestorePoint::at_offset(end)
+                },
                 "at {time_ms}"
             );
         }

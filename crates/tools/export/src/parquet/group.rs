@@ -121,8 +121,13 @@ impl LeafColumn {
             let mut values =
                 Vec::with_capacity(LEVELS_RESERVED_BYTES + PAGE_BYTES.min(2 * page_bytes).max(len));
             values.resize(LEVELS_RESERVED_BYTES, 0);
-            let next_page = Page { values, reserved_len: LEVELS_RESERVED_BYTES, ..Page::default() };
-            self.full_pages.push(std::mem::replace(&mut self.page, next_page));
+            let next_page = Page {
+                values,
+                reserved_len: LEVELS_RESERVED_BYTES,
+                ..Page::default()
+            };
+            self.full_pages
+                .push(std::mem::replace(&mut self.page, next_page));
         }
     }
 
@@ -182,7 +187,9 @@ impl LeafColumn {
         self.page.count += 1;
         // A null takes only its level, which is estimated at two bytes.
         let Some(value) = value else { return 2 };
-        self.page.values.extend_from_slice(&(value.len() as u32).to_le_bytes());
+        self.page
+            .values
+            .extend_from_slice(&(value.len() as u32).to_le_bytes());
         self.page.values.extend_from_slice(value);
         value.len() + 4
     }
@@ -197,7 +204,11 @@ pub(crate) struct RowGroup {
 
 impl RowGroup {
     pub(crate) fn new(layout: &ColumnLayout) -> RowGroup {
-        let typed: Vec<_> = layout.columns.iter().map(|_| LeafColumn::default()).collect();
+        let typed: Vec<_> = layout
+            .columns
+            .iter()
+            .map(|_| LeafColumn::default())
+            .collect();
         RowGroup {
             fixed_columns: Default::default(),
             rows: 0,
@@ -208,12 +219,21 @@ impl RowGroup {
 
     /// Appends a record's fixed fields, headers and decoded cells to the columns of this row group, and counts their size.
     pub(crate) fn push(&mut self, row: &Row<'_>) {
-        let [offset, timestamp, key, value, header_names, header_values, error] =
-            &mut self.fixed_columns;
+        let [
+            offset,
+            timestamp,
+            key,
+            value,
+            header_names,
+            header_values,
+            error,
+        ] = &mut self.fixed_columns;
         let row_index = self.rows;
         self.rows += 1;
         self.bytes += offset.push_long(row_index, row.offset)
-            + row.timestamp.map_or(0, |timestamp_ms| timestamp.push_long(row_index, timestamp_ms))
+            + row.timestamp.map_or(0, |timestamp_ms| {
+                timestamp.push_long(row_index, timestamp_ms)
+            })
             + key.push_bytes(row_index, row.key)
             + value.push_bytes(row_index, row.value)
             + error.push_bytes(row_index, row.error.map(str::as_bytes));
@@ -233,7 +253,9 @@ impl RowGroup {
         }
 
         for (index, kind, cell) in row.cells {
-            let Some(leaf) = self.schema_columns.get_mut(*index) else { continue };
+            let Some(leaf) = self.schema_columns.get_mut(*index) else {
+                continue;
+            };
             self.bytes += match cell {
                 Cell::Null => 0,
                 Cell::Boolean(cell_value) => leaf.push_boolean(row_index, *cell_value),

@@ -15,7 +15,11 @@ pub(super) fn build_schema(layout: &ColumnLayout) -> Result<SchemaDescPtr> {
     let optional = |name, kind| primitive_type(name, kind, Repetition::OPTIONAL);
     let group = |name, repetition, logical, fields| {
         let group = Type::group_type_builder(name).with_repetition(repetition);
-        group.with_logical_type(logical).with_fields(fields).build().map(Arc::new)
+        group
+            .with_logical_type(logical)
+            .with_fields(fields)
+            .build()
+            .map(Arc::new)
     };
     let name = primitive_type("name", ColumnType::Text, Repetition::REQUIRED)?;
     let header = vec![name, optional("value", ColumnType::Bytes)?];
@@ -26,7 +30,12 @@ pub(super) fn build_schema(layout: &ColumnLayout) -> Result<SchemaDescPtr> {
         optional("timestamp", ColumnType::TimestampMillis)?,
         optional("key", ColumnType::Bytes)?,
         optional("value", ColumnType::Bytes)?,
-        group("headers", Repetition::REQUIRED, Some(LogicalType::List), vec![list])?,
+        group(
+            "headers",
+            Repetition::REQUIRED,
+            Some(LogicalType::List),
+            vec![list],
+        )?,
         optional("decode_error", ColumnType::Text)?,
     ];
 
@@ -34,7 +43,9 @@ pub(super) fn build_schema(layout: &ColumnLayout) -> Result<SchemaDescPtr> {
         fields.push(optional(&column.name, column.kind)?);
     }
 
-    let root = Type::group_type_builder("record").with_fields(fields).build()?;
+    let root = Type::group_type_builder("record")
+        .with_fields(fields)
+        .build()?;
     Ok(Arc::new(SchemaDescriptor::new(Arc::new(root))))
 }
 
@@ -44,38 +55,46 @@ pub(super) fn schema_columns(schema: &SchemaDescriptor) -> Vec<Column> {
         Boolean, Bytes, Date, Decimal, Double, Float, Int, Long, Text, TimestampMicros,
         TimestampMillis, UnsignedLong,
     };
-    let columns = schema.columns().iter().skip(FIXED_LEAVES).filter_map(|column| {
-        let name = column.name().to_owned();
-        // Older files have every decimal as BYTE_ARRAY, so the physical type does not count.
-        if let (Ok(precision), Ok(scale)) =
-            (column.type_precision().try_into(), column.type_scale().try_into())
-        {
-            return Some(Column { name, kind: Decimal { precision, scale } });
-        }
+    let columns = schema
+        .columns()
+        .iter()
+        .skip(FIXED_LEAVES)
+        .filter_map(|column| {
+            let name = column.name().to_owned();
+            // Older files have every decimal as BYTE_ARRAY, so the physical type does not count.
+            if let (Ok(precision), Ok(scale)) = (
+                column.type_precision().try_into(),
+                column.type_scale().try_into(),
+            ) {
+                return Some(Column {
+                    name,
+                    kind: Decimal { precision, scale },
+                });
+            }
 
-        let candidates = [
-            Boolean,
-            Int,
-            Long,
-            UnsignedLong,
-            Float,
-            Double,
-            Text,
-            Bytes,
-            Date,
-            TimestampMillis,
-            TimestampMicros,
-        ];
+            let candidates = [
+                Boolean,
+                Int,
+                Long,
+                UnsignedLong,
+                Float,
+                Double,
+                Text,
+                Bytes,
+                Date,
+                TimestampMillis,
+                TimestampMicros,
+            ];
 
-        let is_same = |candidate: TypePtr| {
-            candidate.get_physical_type() == column.physical_type()
-                && candidate.get_basic_info().logical_type_ref() == column.logical_type_ref()
-        };
-        let kind = candidates.into_iter().find(|kind| {
-            primitive_type(column.name(), *kind, Repetition::OPTIONAL).is_ok_and(is_same)
-        })?;
-        Some(Column { name, kind })
-    });
+            let is_same = |candidate: TypePtr| {
+                candidate.get_physical_type() == column.physical_type()
+                    && candidate.get_basic_info().logical_type_ref() == column.logical_type_ref()
+            };
+            let kind = candidates.into_iter().find(|kind| {
+                primitive_type(column.name(), *kind, Repetition::OPTIONAL).is_ok_and(is_same)
+            })?;
+            Some(Column { name, kind })
+        });
     columns.collect()
 }
 
@@ -92,8 +111,14 @@ pub(super) fn decimal_storage(precision: u8) -> Physical {
 fn primitive_type(name: &str, kind: ColumnType, repetition: Repetition) -> Result<TypePtr> {
     let mut decimal_precision = -1;
     let mut decimal_scale = -1;
-    let timestamp_types =
-        |unit| (Physical::INT64, Some(LogicalType::timestamp(/* is_adjusted_to_utc */ true, unit)));
+    let timestamp_types = |unit| {
+        (
+            Physical::INT64,
+            Some(LogicalType::timestamp(
+                /* is_adjusted_to_utc */ true, unit,
+            )),
+        )
+    };
     let (physical, logical) = match kind {
         ColumnType::Boolean => (Physical::BOOLEAN, None),
         ColumnType::Int => (Physical::INT32, None),
@@ -146,11 +171,21 @@ mod tests {
             TimestampMicros,
         ];
 
-        let kinds =
-            kinds.into_iter().chain([9, 18, 38].map(|precision| Decimal { precision, scale: 2 }));
-        let columns = Vec::from_iter(kinds.map(|kind| Column { name: format!("{kind:?}"), kind }));
-        let schema =
-            build_schema(&ColumnLayout { generation: 1, columns: columns.clone() }).unwrap();
+        let kinds = kinds
+            .into_iter()
+            .chain([9, 18, 38].map(|precision| Decimal {
+                precision,
+                scale: 2,
+            }));
+        let columns = Vec::from_iter(kinds.map(|kind| Column {
+            name: format!("{kind:?}"),
+            kind,
+        }));
+        let schema = build_schema(&ColumnLayout {
+            generation: 1,
+            columns: columns.clone(),
+        })
+        .unwrap();
         assert_eq!(schema_columns(&schema), columns);
     }
 }

@@ -30,8 +30,12 @@ pub(super) fn check_error_code(
     subject: &dyn ToString,
     code: i16,
 ) -> Result<(), ClientError> {
-    let to_error =
-        |code| ClientError::Broker { api, subject: subject.to_string(), code, message: None };
+    let to_error = |code| ClientError::Broker {
+        api,
+        subject: subject.to_string(),
+        code,
+        message: None,
+    };
     ErrorCode::from_wire(code).ok().map_err(to_error)
 }
 
@@ -41,12 +45,22 @@ pub(super) async fn fetch_epoch_ends(
     topic: &Topic,
     partitions: Vec<OffsetForLeaderPartition>,
 ) -> Result<LeaderResponse, ClientError> {
-    let topics = vec![OffsetForLeaderTopic { topic: (&*topic.name).into(), partitions }];
-    let request = OffsetForLeaderEpochRequest { replica_id: -1, topics };
+    let topics = vec![OffsetForLeaderTopic {
+        topic: (&*topic.name).into(),
+        partitions,
+    }];
+    let request = OffsetForLeaderEpochRequest {
+        replica_id: -1,
+        topics,
+    };
     match connection.send(&request).await {
         Err(ClientError::UnsupportedApi { .. }) => Ok(LeaderResponse::EpochsUnsupported),
         response => Ok(LeaderResponse::Epochs(
-            response?.topics.into_iter().flat_map(|topic| topic.partitions).collect(),
+            response?
+                .topics
+                .into_iter()
+                .flat_map(|topic| topic.partitions)
+                .collect(),
         )),
     }
 }
@@ -73,18 +87,32 @@ pub(super) async fn fetch(
 ) -> Result<LeaderResponse, ClientError> {
     let max_version = connection.version::<FetchRequest>()?;
     // By id, a fetch cannot reach a new topic with the same name.
-    let version =
-        if topic.id.is_some() { max_version } else { max_version.min(LAST_FETCH_VERSION_BY_NAME) };
+    let version = if topic.id.is_some() {
+        max_version
+    } else {
+        max_version.min(LAST_FETCH_VERSION_BY_NAME)
+    };
     let topic_id = topic.id.unwrap_or_default();
     // The nodes share one memory budget. A throttling node gets 0 here, which becomes the minimum size below.
-    let bytes_per_node =
-        if mode.is_throttled { 0 } else { FETCH_BYTES / cluster.info().brokers.len().max(1) };
+    let bytes_per_node = if mode.is_throttled {
+        0
+    } else {
+        FETCH_BYTES / cluster.info().brokers.len().max(1)
+    };
     let request = FetchRequest {
         max_wait_ms: i32::try_from(max_wait.as_millis()).unwrap_or(i32::MAX),
-        min_bytes: if mode.is_following { FOLLOW_BYTES_MIN } else { 1 },
+        min_bytes: if mode.is_following {
+            FOLLOW_BYTES_MIN
+        } else {
+            1
+        },
         max_bytes: i32::try_from(bytes_per_node.max(FETCH_BYTES_MIN)).unwrap_or(i32::MAX),
         isolation_level: 1,
-        topics: vec![FetchTopic { topic: (&*topic.name).into(), topic_id, partitions }],
+        topics: vec![FetchTopic {
+            topic: (&*topic.name).into(),
+            topic_id,
+            partitions,
+        }],
         ..FetchRequest::default()
     };
 
@@ -92,6 +120,9 @@ pub(super) async fn fetch(
     let response = connection.send_version(&request, version, timeout).await?;
     check_error_code("Fetch", &topic.name, response.error_code)?;
     let throttle_time = Duration::from_millis(response.throttle_time_ms.try_into().unwrap_or(0));
-    let partitions = response.responses.into_iter().flat_map(|topic| topic.partitions);
+    let partitions = response
+        .responses
+        .into_iter()
+        .flat_map(|topic| topic.partitions);
     Ok(LeaderResponse::Records(partitions.collect(), throttle_time))
 }

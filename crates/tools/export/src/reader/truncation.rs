@@ -22,14 +22,20 @@ impl TopicReader {
             .map(|index| (self.topic_partition(index), OffsetSpec::MaxTimestamp));
         let admin = Admin::new(&self.cluster);
         let queries = Vec::from_iter(queries);
-        let listed = match admin.list_offsets(Isolation::ReadUncommitted, &queries).await {
+        let listed = match admin
+            .list_offsets(Isolation::ReadUncommitted, &queries)
+            .await
+        {
             Err(error) if error.is_retriable() => return Err(error),
             // Kafka supports this query only since 3.0.
             listed => listed.unwrap_or_default(),
         };
         let now = self.cluster.env().clock.wall_ms();
-        let listed_timestamp =
-            |index| listed.get(index).and_then(|listed: &ListedOffset| listed.timestamp);
+        let listed_timestamp = |index| {
+            listed
+                .get(index)
+                .and_then(|listed: &ListedOffset| listed.timestamp)
+        };
         Ok((0..queries.len())
             .map(|index| listed_timestamp(index).map_or(now, |timestamp| timestamp.0.max(now)))
             .collect())
@@ -62,20 +68,30 @@ impl TopicReader {
     ///
     /// A record that consumers never get proves nothing, because no export has seen it. The search skips up to `HIDDEN_MAX` of those.
     async fn find_rewritten_offset(&self, partition: usize) -> Result<Option<i64>, ExportError> {
-        let Cursor { next_offset, mut max_timestamp_ms, .. } =
-            self.sink.partitions[partition].cursor;
+        let Cursor {
+            next_offset,
+            mut max_timestamp_ms,
+            ..
+        } = self.sink.partitions[partition].cursor;
         if next_offset <= 0 {
             return Ok(None);
         }
 
         for _ in 0..HIDDEN_MAX {
-            let Some(search_from_ms) = max_timestamp_ms.checked_add(1) else { break };
-            let query =
-                [(self.topic_partition(partition), OffsetSpec::At(Timestamp(search_from_ms)))];
+            let Some(search_from_ms) = max_timestamp_ms.checked_add(1) else {
+                break;
+            };
+            let query = [(
+                self.topic_partition(partition),
+                OffsetSpec::At(Timestamp(search_from_ms)),
+            )];
             let admin = Admin::new(&self.cluster);
-            let listed = admin.list_offsets(Isolation::ReadUncommitted, &query).await?;
-            let first_match =
-                listed.first().and_then(|listed| Some((listed.offset?.0, listed.timestamp?.0)));
+            let listed = admin
+                .list_offsets(Isolation::ReadUncommitted, &query)
+                .await?;
+            let first_match = listed
+                .first()
+                .and_then(|listed| Some((listed.offset?.0, listed.timestamp?.0)));
             let Some((offset, timestamp_ms)) =
                 first_match.filter(|&(offset, _)| offset < next_offset)
             else {
@@ -94,8 +110,11 @@ impl TopicReader {
     /// ListOffsets by timestamp can return such a record. An example is a record with delayed delivery, which the broker hides at its original offset.
     async fn is_hidden(&self, partition: usize, offset: i64) -> Result<bool, ExportError> {
         let topic_partition = self.topic_partition(partition);
-        let Some(leader) =
-            self.topic.partitions.get(partition).and_then(|partition| partition.leader)
+        let Some(leader) = self
+            .topic
+            .partitions
+            .get(partition)
+            .and_then(|partition| partition.leader)
         else {
             let topic = topic_partition.topic.to_string();
             let partition = topic_partition.partition;
@@ -120,12 +139,20 @@ impl TopicReader {
         )
         .await?;
 
-        let LeaderResponse::Records(partitions, _) = response else { return Ok(false) };
-        let Some(data) = partitions.first() else { return Ok(false) };
+        let LeaderResponse::Records(partitions, _) = response else {
+            return Ok(false);
+        };
+        let Some(data) = partitions.first() else {
+            return Ok(false);
+        };
         requests::check_error_code("Fetch", &topic_partition, data.error_code)?;
         // A record at or above the last stable offset is only withheld until the open transactions end.
         let is_unstable = (0..=offset).contains(&data.last_stable_offset);
-        Ok(!is_unstable && self.sink.checksum_at(partition, &record_bytes(data), offset)?.is_none())
+        Ok(!is_unstable
+            && self
+                .sink
+                .checksum_at(partition, &record_bytes(data), offset)?
+                .is_none())
     }
 
     /// Builds the error for a log that was truncated at `offset` or before. Also stores the truncation point in the output directory, so that the next run continues there. The error names the exported files that reach beyond that point.

@@ -25,10 +25,16 @@ pub(super) type SchemaIds<'a> = [Option<(SchemaId, Cow<'a, [u8]>)>; 2];
 
 /// Finds the schema id or GUID of a record's key and of its value, each in a header or at the start of the bytes.
 pub(super) fn schema_ids<'a>(record: &Record<'a>) -> SchemaIds<'a> {
-    [(RecordSide::Key, record.key), (RecordSide::Value, record.value)].map(|(side, bytes)| {
+    [
+        (RecordSide::Key, record.key),
+        (RecordSide::Value, record.value),
+    ]
+    .map(|(side, bytes)| {
         let bytes = bytes?;
-        let header =
-            record.headers.filter(|(name, _)| *name == side.schema_id_header().as_bytes()).last();
+        let header = record
+            .headers
+            .filter(|(name, _)| *name == side.schema_id_header().as_bytes())
+            .last();
         SchemaId::from_record(bytes, header.and_then(|(_, value)| value))
     })
 }
@@ -49,7 +55,11 @@ impl DecodedRecord {
     /// Converts each cell to the type of its column, which another schema version may have widened. If a conversion is inexact, clears `replaces_value`, so that the record's raw value is exported too.
     pub(super) fn widen(&mut self, layout: &ColumnLayout) {
         for (index, kind, cell) in &mut self.cells {
-            if let Some(column) = layout.columns.get(*index).filter(|column| column.kind != *kind) {
+            if let Some(column) = layout
+                .columns
+                .get(*index)
+                .filter(|column| column.kind != *kind)
+            {
                 let widened = widening::widen(cell, *kind, column.kind);
                 self.replaces_value &= widened.is_exact;
                 *cell = widened.cell;
@@ -61,7 +71,11 @@ impl DecodedRecord {
     fn add_cells(&mut self, table: &FieldColumns, cells: impl Iterator<Item = Cell>) {
         self.layout_generation = self.layout_generation.max(table.mapping.generation);
         let columns = table.mapping.indexes.iter().zip(&table.kinds);
-        self.cells.extend(columns.zip(cells).map(|((index, kind), cell)| (*index, *kind, cell)));
+        self.cells.extend(
+            columns
+                .zip(cells)
+                .map(|((index, kind), cell)| (*index, *kind, cell)),
+        );
     }
 }
 
@@ -74,7 +88,10 @@ struct FieldColumns {
 impl FieldColumns {
     fn new(union: &mut SchemaUnion, columns: Vec<Column>) -> Option<FieldColumns> {
         let kinds = columns.iter().map(|column| column.kind).collect();
-        Some(FieldColumns { mapping: union.merge_columns(columns)?, kinds })
+        Some(FieldColumns {
+            mapping: union.merge_columns(columns)?,
+            kinds,
+        })
     }
 }
 
@@ -171,14 +188,22 @@ impl Decoder {
         decoded: &mut DecodedRecord,
     ) -> Result<(), String> {
         // Ignore an unknown id: a plain numeric key can begin with a zero byte too, and so look like a schema id. The raw key is always exported, so nothing is lost.
-        let Some(cached) = self.schema_cache.get(&schema_id) else { return Ok(()) };
+        let Some(cached) = self.schema_cache.get(&schema_id) else {
+            return Ok(());
+        };
         let json = (cached.schema.decode_to_text(payload))
             .map_err(|error| format!("the key does not fit schema {schema_id}: {error}"))?;
         if self.key_columns.is_none() {
-            let column = Column { name: "key_json".to_owned(), kind: ColumnType::Json };
+            let column = Column {
+                name: "key_json".to_owned(),
+                kind: ColumnType::Json,
+            };
             self.key_columns = FieldColumns::new(&mut self.schema_union, vec![column]);
         }
-        let columns = self.key_columns.as_ref().ok_or_else(too_many_columns_error)?;
+        let columns = self
+            .key_columns
+            .as_ref()
+            .ok_or_else(too_many_columns_error)?;
         decoded.add_cells(columns, [Cell::Text(json.to_string())].into_iter());
         Ok(())
     }
@@ -190,8 +215,11 @@ impl Decoder {
         payload: &[u8],
         decoded: &mut DecodedRecord,
     ) -> Result<(), String> {
-        let Some(CachedSchema { schema, is_certain_match, columns_by_message: tables }) =
-            self.schema_cache.get_mut(&schema_id)
+        let Some(CachedSchema {
+            schema,
+            is_certain_match,
+            columns_by_message: tables,
+        }) = self.schema_cache.get_mut(&schema_id)
         else {
             return Err(match self.unknown_ids.get(&schema_id) {
                 // The id looked like random bytes, so it was not even looked up.
@@ -206,7 +234,13 @@ impl Decoder {
         let row = schema.decode_row(payload).map_err(describe_mismatch)?;
         let field_columns = tables.entry(message_index).or_insert_with(|| {
             let mut columns = columns::resolve_name_collisions(schema.columns(message_index));
-            columns.insert(0, Column { name: "schema_id".to_owned(), kind: ColumnType::Text });
+            columns.insert(
+                0,
+                Column {
+                    name: "schema_id".to_owned(),
+                    kind: ColumnType::Text,
+                },
+            );
             FieldColumns::new(&mut self.schema_union, columns)
         });
         let field_columns = field_columns.as_ref().ok_or_else(too_many_columns_error)?;
@@ -216,14 +250,22 @@ impl Decoder {
         };
 
         // The first column is the schema id, which `row` lacks.
-        if field_columns.kinds.iter().skip(1).zip(&row).any(is_out_of_range) {
+        if field_columns
+            .kinds
+            .iter()
+            .skip(1)
+            .zip(&row)
+            .any(is_out_of_range)
+        {
             return Err(
-                "a time in the value is too far from 1970 for readers of these files".to_owned()
+                "a time in the value is too far from 1970 for readers of these files".to_owned(),
             );
         }
 
-        decoded
-            .add_cells(field_columns, [Cell::Text(schema_id.to_string())].into_iter().chain(row));
+        decoded.add_cells(
+            field_columns,
+            [Cell::Text(schema_id.to_string())].into_iter().chain(row),
+        );
         // The raw value is dropped only if the columns surely hold all of it.
         decoded.replaces_value = *is_certain_match && schema.is_row_lossless(payload);
         Ok(())

@@ -33,7 +33,9 @@ struct Registry(Vec<Arc<Schema>>);
 
 impl SchemaSource for Registry {
     async fn schema(&self, mark: SchemaId) -> Result<Option<Arc<Schema>>, RegistryError> {
-        let SchemaId::Id(id) = mark else { return Ok(None) };
+        let SchemaId::Id(id) = mark else {
+            return Ok(None);
+        };
         Ok(self.0.get(usize::try_from(id).unwrap()).cloned())
     }
 
@@ -122,17 +124,24 @@ impl Nest {
 
 fn members(json: &str) -> BTreeMap<String, String> {
     let all: BTreeMap<String, &RawValue> = serde_json::from_str(json).unwrap();
-    all.into_iter().map(|(name, value)| (name, value.get().to_owned())).collect()
+    all.into_iter()
+        .map(|(name, value)| (name, value.get().to_owned()))
+        .collect()
 }
 
 /// A text that is the same for all spellings of a JSON value. No number passes through a double.
 fn meaning(json: &str) -> String {
     if json.starts_with('{') {
-        let all = members(json).into_iter().map(|(name, value)| (name, meaning(&value)));
+        let all = members(json)
+            .into_iter()
+            .map(|(name, value)| (name, meaning(&value)));
         return format!("{:?}", BTreeMap::from_iter(all));
     }
     if let Ok(items) = serde_json::from_str::<Vec<&RawValue>>(json) {
-        return format!("{:?}", Vec::from_iter(items.iter().map(|item| meaning(item.get()))));
+        return format!(
+            "{:?}",
+            Vec::from_iter(items.iter().map(|item| meaning(item.get())))
+        );
     }
 
     // Decimals and 64-bit integers are strings in some places.
@@ -150,12 +159,16 @@ fn meaning(json: &str) -> String {
 /// A number as its digits and its power of ten.
 fn exact(text: &str) -> Option<String> {
     let (number, power) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
-    let (sign, number) = number.strip_prefix('-').map_or(("", number), |digits| ("-", digits));
+    let (sign, number) = number
+        .strip_prefix('-')
+        .map_or(("", number), |digits| ("-", digits));
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let all = format!("{whole}{fraction}");
     let digits = all.trim_start_matches('0');
     let power = power.parse::<isize>().ok()?;
-    let power = power.checked_add_unsigned(digits.len())?.checked_sub_unsigned(fraction.len())?;
+    let power = power
+        .checked_add_unsigned(digits.len())?
+        .checked_sub_unsigned(fraction.len())?;
     (!all.is_empty() && all.bytes().all(|byte| byte.is_ascii_digit())).then(|| match digits {
         "" => "0".to_owned(),
         _ => format!("{sign}0.{}e{power}", digits.trim_end_matches('0')),
@@ -174,7 +187,10 @@ fn json_of(field: &Field) -> String {
         Field::Str(value) => json!(value).to_string(),
         Field::Bytes(value) => json!(BASE64_STANDARD.encode(value.data())).to_string(),
         Field::Date(value) => {
-            format!(r#""{}""#, after(SignedDuration::from_hours(i64::from(*value) * 24)).date())
+            format!(
+                r#""{}""#,
+                after(SignedDuration::from_hours(i64::from(*value) * 24)).date()
+            )
         }
         Field::TimestampMillis(value) => {
             format!(r#""{}Z""#, after(SignedDuration::from_millis(*value)))
@@ -197,7 +213,9 @@ struct Exported(BTreeMap<String, String>);
 impl Exported {
     /// Whether a column has this value. Parquet has nested values as text.
     fn has(&self, column: &str, wanted: &str) -> bool {
-        let Some(cell) = self.0.get(column) else { return false };
+        let Some(cell) = self.0.get(column) else {
+            return false;
+        };
         let inner = serde_json::from_str::<String>(cell).ok();
         let inner = inner.filter(|text| serde_json::from_str::<&RawValue>(text).is_ok());
         [Some(cell), inner.as_ref()]
@@ -211,10 +229,19 @@ impl Exported {
     }
 
     fn keeps(&self, bytes: &[u8]) -> bool {
-        let spellings = [json!(BASE64_STANDARD.encode(bytes)), json!(str::from_utf8(bytes).ok())];
-        ["value", "value_base64"].into_iter().filter(|name| self.is_set(name)).any(|column| {
-            spellings.iter().map(ToString::to_string).any(|spelling| spelling == self.0[column])
-        })
+        let spellings = [
+            json!(BASE64_STANDARD.encode(bytes)),
+            json!(str::from_utf8(bytes).ok()),
+        ];
+        ["value", "value_base64"]
+            .into_iter()
+            .filter(|name| self.is_set(name))
+            .any(|column| {
+                spellings
+                    .iter()
+                    .map(ToString::to_string)
+                    .any(|spelling| spelling == self.0[column])
+            })
     }
 }
 
@@ -229,21 +256,35 @@ async fn export(format: Format, registry: &Registry, records: &[Vec<u8>]) -> Vec
 
     let mut sink = open(&sim, format, TOPIC).unwrap();
     sink.options.file_bytes = u64::MAX;
-    sink.write_batches(0, &batch.build().unwrap(), &[], registry).await.unwrap();
+    sink.write_batches(0, &batch.build().unwrap(), &[], registry)
+        .await
+        .unwrap();
     sink.finish().await.unwrap();
 
     let disk = sim.env().disk;
     for entry in disk.read_dir(Path::new(DIR)).unwrap() {
-        let bytes = disk.read(&Path::new(DIR).join(&entry.name), 1 << 20).unwrap();
+        let bytes = disk
+            .read(&Path::new(DIR).join(&entry.name), 1 << 20)
+            .unwrap();
         if entry.name.ends_with(".parquet") {
-            for row in
-                SerializedFileReader::new(Bytes::from(bytes)).unwrap().get_row_iter(None).unwrap()
+            for row in SerializedFileReader::new(Bytes::from(bytes))
+                .unwrap()
+                .get_row_iter(None)
+                .unwrap()
             {
                 let cells = row.unwrap().into_columns().into_iter();
-                rows.push(Exported(cells.map(|(name, field)| (name, json_of(&field))).collect()));
+                rows.push(Exported(
+                    cells.map(|(name, field)| (name, json_of(&field))).collect(),
+                ));
             }
         } else if entry.name.ends_with(".ndjson") {
-            rows.extend(str::from_utf8(&bytes).unwrap().lines().map(members).map(Exported));
+            rows.extend(
+                str::from_utf8(&bytes)
+                    .unwrap()
+                    .lines()
+                    .map(members)
+                    .map(Exported),
+            );
         }
     }
 
@@ -252,8 +293,10 @@ async fn export(format: Format, registry: &Registry, records: &[Vec<u8>]) -> Vec
 }
 
 fn write(schema: &Schema, json: &str) -> Result<Vec<u8>, ValidationError> {
-    let value = serde_json::from_str(json)
-        .map_err(|error| ValidationError { path: String::new(), problem: error.to_string() })?;
+    let value = serde_json::from_str(json).map_err(|error| ValidationError {
+        path: String::new(),
+        problem: error.to_string(),
+    })?;
     schema.encode_parsed(&value, json, None)
 }
 
@@ -268,8 +311,9 @@ fn record_of(schema: &Schema, case: &Case) -> Result<Option<Vec<u8>>, String> {
         Err(misfit) if case.fits => return Err(format!("is refused: {misfit}")),
         Err(_) => return Ok(None),
     };
-    let decoded =
-        schema.decode_to_text(&payload).map_err(|error| format!("is unreadable: {error}"))?;
+    let decoded = schema
+        .decode_to_text(&payload)
+        .map_err(|error| format!("is unreadable: {error}"))?;
     if meaning(decoded.get()) != meaning(&document(&case.read)) {
         return Err(format!("decodes to {decoded}"));
     }
@@ -303,14 +347,28 @@ async fn check(language: Language) {
     for (name, class) in cases::types(language) {
         let before = faults.len();
         let mut taken = 0;
-        for nest in [Nest::Plain, Nest::Optional, Nest::List, Nest::Map, Nest::Record] {
+        for nest in [
+            Nest::Plain,
+            Nest::Optional,
+            Nest::List,
+            Nest::Map,
+            Nest::Record,
+        ] {
             let registry = Registry(vec![nest.schema(language, &name)]);
             let schema = &registry.0[0];
             let mut cases = Vec::new();
             let mut records = Vec::new();
             for _ in 0..VALUES_PER_SCHEMA {
-                let Case { written, read, fits } = dice.case(class);
-                let case = Case { written: nest.value(&written), read: nest.value(&read), fits };
+                let Case {
+                    written,
+                    read,
+                    fits,
+                } = dice.case(class);
+                let case = Case {
+                    written: nest.value(&written),
+                    read: nest.value(&read),
+                    fits,
+                };
                 match record_of(schema, &case) {
                     Ok(None) => {}
                     Ok(Some(record)) => {
@@ -322,7 +380,10 @@ async fn check(language: Language) {
             }
 
             taken += records.len();
-            for format in [PARQUET, Format::Ndjson].into_iter().filter(|_| !records.is_empty()) {
+            for format in [PARQUET, Format::Ndjson]
+                .into_iter()
+                .filter(|_| !records.is_empty())
+            {
                 let rows = export(format, &registry, &records).await;
                 for ((row, Case { read, fits, .. }), record) in
                     rows.iter().zip(&cases).zip(&records)
@@ -364,14 +425,22 @@ async fn json_values_survive_or_are_refused() {
 async fn a_record_keeps_its_bytes_if_a_wider_column_rounds_it() {
     let schemas =
         [r#""double""#, r#""long""#].map(|type_name| Nest::Plain.schema(Language::Avro, type_name));
-    let values =
-        [(0, "0.5"), (1, "9007199254740992"), (1, "9007199254740993"), (1, "9223372036854775807")];
+    let values = [
+        (0, "0.5"),
+        (1, "9007199254740992"),
+        (1, "9007199254740993"),
+        (1, "9223372036854775807"),
+    ];
     let records = values.map(|(id, value): (u8, _)| {
         SchemaId::Id(id.into())
             .prepend_to(&write(&schemas[usize::from(id)], &document(value)).unwrap())
     });
     let rows = export(PARQUET, &Registry(schemas.into()), &records).await;
-    let kept = Vec::from_iter(rows.iter().zip(&records).map(|(row, record)| row.keeps(record)));
+    let kept = Vec::from_iter(
+        rows.iter()
+            .zip(&records)
+            .map(|(row, record)| row.keeps(record)),
+    );
     assert_eq!(kept, [false, false, true, true]);
 }
 
@@ -381,8 +450,16 @@ async fn a_record_keeps_its_bytes_if_no_column_shows_a_part_of_it() {
     let extended =
         "message M { optional int32 f = 1; extensions 2; } extend M { optional int32 e = 2; }";
     for (language, text, values) in [
-        (Language::Avro, &*format!(r#"["null",{record}]"#), [r#"{"f":null}"#, "null"]),
-        (Language::Protobuf, extended, [r#"{"f":1}"#, r#"{"f":1,"[e]":2}"#]),
+        (
+            Language::Avro,
+            &*format!(r#"["null",{record}]"#),
+            [r#"{"f":null}"#, "null"],
+        ),
+        (
+            Language::Protobuf,
+            extended,
+            [r#"{"f":1}"#, r#"{"f":1,"[e]":2}"#],
+        ),
     ] {
         let schema = Arc::new(Schema::parse(language, text, &[]).unwrap());
         let records =
@@ -404,7 +481,10 @@ fn a_writer_refuses_two_values_under_one_name() {
         (Language::Protobuf, "int32", r#"{"g":1,"g":2}"#),
     ] {
         let schema = Nest::Map.schema(language, name);
-        assert!(write(&schema, &document(r#"{"g":1,"\":":2}"#)).is_ok(), "{language}");
+        assert!(
+            write(&schema, &document(r#"{"g":1,"\":":2}"#)).is_ok(),
+            "{language}"
+        );
         assert!(write(&schema, &document(field)).is_err(), "{language}");
     }
 

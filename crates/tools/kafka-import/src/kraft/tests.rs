@@ -44,7 +44,15 @@ fn config(name: &str, value: Option<&str>) -> Bytes {
     record(
         4,
         0,
-        &[&[2, 7], b"orders", &len(name), name.as_bytes(), &value_len, value.as_bytes(), &[0]],
+        &[
+            &[2, 7],
+            b"orders",
+            &len(name),
+            name.as_bytes(),
+            &value_len,
+            value.as_bytes(),
+            &[0],
+        ],
     )
 }
 
@@ -77,7 +85,10 @@ fn a_topic_has_its_partitions_and_settings_until_it_is_removed() {
     // Only a new leader starts a new epoch.
     assert_eq!(orders.leader_epochs, [(0, 4), (1, 0)].into());
     let settings = &kraft.topic_configs["orders"];
-    assert_eq!(*settings, [("cleanup.policy".to_owned(), "compact".to_owned())].into());
+    assert_eq!(
+        *settings,
+        [("cleanup.policy".to_owned(), "compact".to_owned())].into()
+    );
 
     let mut gone = kraft;
     gone.apply(&record(9, 0, &[ID.as_bytes(), &[0]])).unwrap();

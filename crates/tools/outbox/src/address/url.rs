@@ -68,19 +68,30 @@ pub(super) fn parse_url(url: &str) -> Result<Settings, String> {
         |option: &str| option.starts_with("user=") || option.starts_with("password=");
     // These come from a password with unescaped characters, whose parts could end up in an error message.
     if user_info.contains(['@', '/'])
-        || options.iter().any(|option| option.contains('@') && !may_contain_at_sign(option))
+        || options
+            .iter()
+            .any(|option| option.contains('@') && !may_contain_at_sign(option))
     {
         return Err("the URL is ambiguous; write @ as %40, / as %2F and ? as %3F".to_owned());
     }
 
     let (user, password) = user_info.split_once(':').unwrap_or((user_info, ""));
     let (hosts, database) = location.split_once('/').unwrap_or((location, ""));
-    let parts = [("user", user), ("password", password), ("host", hosts), ("dbname", database)];
+    let parts = [
+        ("user", user),
+        ("password", password),
+        ("host", hosts),
+        ("dbname", database),
+    ];
     let mut settings =
         Settings::from_iter(parts.map(|(name, value)| (name, percent_decode(value))));
 
     // With an unescaped `&` in a password, its rest looks like an unknown option. So no error may name that.
-    let names = if query.contains("password=") { OptionNames::Hide } else { OptionNames::Show };
+    let names = if query.contains("password=") {
+        OptionNames::Hide
+    } else {
+        OptionNames::Show
+    };
     settings.extend(
         read_options(&options, names)
             .map_err(|reason| format!("the URL cannot be read: {reason}"))?,
@@ -112,8 +123,11 @@ fn read_options(options: &[&str], names: OptionNames) -> Result<Settings, String
         let (name, value) = option.split_once('=').unwrap_or((option, "true"));
         // SQLAlchemy and JDBC write a space as a plus, and libpq keeps a plus.
         let has_pluses = name == "options" && value.starts_with("-c+");
-        let value =
-            percent_decode(&if has_pluses { value.replace('+', " ") } else { value.to_owned() });
+        let value = percent_decode(&if has_pluses {
+            value.replace('+', " ")
+        } else {
+            value.to_owned()
+        });
         let known_option = OPTIONS
             .iter()
             .find(|(canonical, aliases)| *canonical == name || aliases.contains(&name));
@@ -121,13 +135,21 @@ fn read_options(options: &[&str], names: OptionNames) -> Result<Settings, String
         match (known_option, name) {
             (Some(("host", _)), _) => {
                 let hosts = settings.entry("host").or_default();
-                *hosts = if hosts.is_empty() { value } else { format!("{hosts},{value}") };
+                *hosts = if hosts.is_empty() {
+                    value
+                } else {
+                    format!("{hosts},{value}")
+                };
             }
             (Some((canonical, _)), _) => _ = settings.insert(canonical, value),
             // JDBC has true and false, and asyncpg a mode. `sslmode` wins over both.
             (None, "ssl") => match value.as_str() {
                 "false" => {}
-                "true" => _ = settings.entry("sslmode").or_insert("verify-full".to_owned()),
+                "true" => {
+                    _ = settings
+                        .entry("sslmode")
+                        .or_insert("verify-full".to_owned())
+                }
                 _ => _ = settings.entry("sslmode").or_insert(value),
             },
             (None, "gssencmode" | "gssEncMode") if value != "require" => {}

@@ -14,8 +14,16 @@ fn topics(partitions: i32) -> HashMap<&'static str, TopicLookup> {
         offline: vec![],
     };
     let partitions = (0..partitions).map(partition).collect();
-    let topic = Topic { name: "t".into(), id: None, is_internal: false, partitions };
-    HashMap::from([("t", Ok(Arc::new(topic))), ("gone", Err("no such topic".to_owned()))])
+    let topic = Topic {
+        name: "t".into(),
+        id: None,
+        is_internal: false,
+        partitions,
+    };
+    HashMap::from([
+        ("t", Ok(Arc::new(topic))),
+        ("gone", Err("no such topic".to_owned())),
+    ])
 }
 
 fn row(number: i64, key: &str, bytes: i64) -> QueuedRow {
@@ -33,8 +41,9 @@ const PRODUCER: (ProducerId, ProducerEpoch) = (ProducerId(7), ProducerEpoch(0));
 #[test]
 fn a_refused_row_holds_up_only_its_key_and_every_key_keeps_its_order() {
     for (partitions, blames) in [(1, false), (3, false), (3, true)] {
-        let all: Vec<QueuedRow> =
-            (0..2_000).map(|it| row(it, &(it % 50).to_string(), 100)).collect();
+        let all: Vec<QueuedRow> = (0..2_000)
+            .map(|it| row(it, &(it % 50).to_string(), 100))
+            .collect();
         let is_bad = |number: &i64| [333, 1_201].contains(number);
         let mut queue = all.clone();
         let mut planner = BatchPlanner::default();
@@ -75,11 +84,17 @@ fn a_refused_row_holds_up_only_its_key_and_every_key_keeps_its_order() {
             rounds += 1;
         }
 
-        let mut refused: Vec<i64> =
-            held.iter().filter(|it| it.1.is_some()).map(|it| it.0).collect();
+        let mut refused: Vec<i64> = held
+            .iter()
+            .filter(|it| it.1.is_some())
+            .map(|it| it.0)
+            .collect();
         refused.sort_unstable();
         assert_eq!(refused, [333, 1_201]);
-        assert!(logs.values().all(|it| it.is_sorted()) && rounds < 70, "{rounds} rounds");
+        assert!(
+            logs.values().all(|it| it.is_sorted()) && rounds < 70,
+            "{rounds} rounds"
+        );
 
         let mut stored: Vec<i64> = logs.into_values().flatten().collect();
         stored.sort_unstable();
@@ -90,20 +105,46 @@ fn a_refused_row_holds_up_only_its_key_and_every_key_keeps_its_order() {
 
 #[test]
 fn a_small_row_does_not_overtake_one_that_does_not_fit() {
-    let rows = [row(1, "a", 100), row(2, "a", ROUND_BYTES_MAX), row(3, "a", 100)];
-    let plan = |rows| BatchPlanner::default().plan(PRODUCER, rows, &topics(1)).0.remove(0).rows;
+    let rows = [
+        row(1, "a", 100),
+        row(2, "a", ROUND_BYTES_MAX),
+        row(3, "a", 100),
+    ];
+    let plan = |rows| {
+        BatchPlanner::default()
+            .plan(PRODUCER, rows, &topics(1))
+            .0
+            .remove(0)
+            .rows
+    };
     assert_eq!((plan(&rows), plan(&rows[1..])), (vec![1], vec![2]));
 }
 
 #[test]
 fn rows_that_cannot_be_sent_are_held_with_their_followers() {
-    let gone = QueuedRow { topic: "gone".to_owned(), ..row(3, "b", 1) };
-    let rows = [row(1, "a", ROW_BYTES_MAX + 1), row(2, "a", 1), gone, row(4, "b", 1)];
+    let gone = QueuedRow {
+        topic: "gone".to_owned(),
+        ..row(3, "b", 1)
+    };
+    let rows = [
+        row(1, "a", ROW_BYTES_MAX + 1),
+        row(2, "a", 1),
+        gone,
+        row(4, "b", 1),
+    ];
     let (batches, verdicts) = BatchPlanner::default().plan(PRODUCER, &rows, &topics(1));
-    let reasons: Vec<_> = verdicts.rows_on_hold.iter().map(|it| (it.0, it.1.as_deref())).collect();
+    let reasons: Vec<_> = verdicts
+        .rows_on_hold
+        .iter()
+        .map(|it| (it.0, it.1.as_deref()))
+        .collect();
     assert_eq!(
         reasons,
-        [(1, Some("the row has more than 30 MiB")), (2, None), (3, Some("no such topic"))]
+        [
+            (1, Some("the row has more than 30 MiB")),
+            (2, None),
+            (3, Some("no such topic"))
+        ]
     );
     assert_eq!(batches[0].rows, [4]);
 }
@@ -127,12 +168,18 @@ fn a_sequence_number_that_may_be_used_is_never_given_to_other_rows() {
 fn the_stored_form_of_a_round_stays_readable() {
     let text = r#"{"topic":"t","topic_id":null,"partition":0,"producer":7,"epoch":0,"sequence":0,"rows":[1],"newest":{"secs":0,"nanos":0}}"#;
     let (batches, _) = BatchPlanner::default().plan(PRODUCER, &[row(1, "a", 1)], &topics(1));
-    assert_eq!(serde_json::from_str::<PlannedBatch>(text).unwrap(), batches[0]);
+    assert_eq!(
+        serde_json::from_str::<PlannedBatch>(text).unwrap(),
+        batches[0]
+    );
 }
 
 #[test]
 fn a_log_that_has_lost_its_end_does_not_have_a_later_batch() {
-    let batch = BatchPlanner::default().plan(PRODUCER, &[row(1, "a", 1)], &topics(1)).0.remove(0);
+    let batch = BatchPlanner::default()
+        .plan(PRODUCER, &[row(1, "a", 1)], &topics(1))
+        .0
+        .remove(0);
     let cases = [
         (100, 79, false),
         (100, 99, false),
@@ -142,7 +189,11 @@ fn a_log_that_has_lost_its_end_does_not_have_a_later_batch() {
     ];
     for (sequence, last, expected) in cases {
         assert_eq!(
-            PlannedBatch { sequence, ..batch.clone() }.is_covered_by_sequence(last),
+            PlannedBatch {
+                sequence,
+                ..batch.clone()
+            }
+            .is_covered_by_sequence(last),
             expected,
             "{sequence} {last}"
         );

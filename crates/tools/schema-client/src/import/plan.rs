@@ -87,31 +87,41 @@ impl<'a> ImportPlan<'a> {
             target_versions.insert(subject.as_str(), target.list_versions(subject).await?);
             match target.explicit_mode(Some(subject)).await? {
                 Some(Mode::Import) => _ = plan.unfinished.insert(subject.clone()),
-                mode => plan.original_modes.extend(mode.map(|mode| (subject.clone(), mode))),
+                mode => plan
+                    .original_modes
+                    .extend(mode.map(|mode| (subject.clone(), mode))),
             }
         }
 
         for (owner, name) in &source.unsupported_settings {
             if name.ends_with("RuleSet") && rule_set_policy == RuleSetPolicy::Reject {
-                plan.problems
-                    .push(format!("{owner} has the {name}; --without-rules copies it without"));
+                plan.problems.push(format!(
+                    "{owner} has the {name}; --without-rules copies it without"
+                ));
             } else {
                 plan.notes.push(format!("{owner} loses its setting {name}"));
             }
         }
 
-        let references =
-            source.versions.values().flat_map(|version| &version.definition.references);
+        let references = source
+            .versions
+            .values()
+            .flat_map(|version| &version.definition.references);
         let referenced = BTreeSet::from_iter(
             references.map(|reference| (reference.subject.as_str(), reference.version)),
         );
         let mut deferred_deletions = Vec::new();
         for version in plan.sort_versions(source) {
-            let Some(numbers) = target_versions.get(version.subject.as_str()) else { continue };
+            let Some(numbers) = target_versions.get(version.subject.as_str()) else {
+                continue;
+            };
             // `None` if the target does not have this version.
             let is_deleted_in_target = numbers.get(&version.version).copied();
-            let presence =
-                if is_deleted_in_target.is_some() { Presence::InTarget } else { Presence::Absent };
+            let presence = if is_deleted_in_target.is_some() {
+                Presence::InTarget
+            } else {
+                Presence::Absent
+            };
             if let Some(problem) = find_conflict(source, target, version, presence).await? {
                 plan.reject_subject(
                     &version.subject,
@@ -130,14 +140,17 @@ impl<'a> ImportPlan<'a> {
                 }
                 (true, false) => plan.steps.push(ImportStep::Delete(version)),
                 (false, true) => {
-                    plan.notes
-                        .push(format!("{} stays deleted in the target", version_name(version)));
+                    plan.notes.push(format!(
+                        "{} stays deleted in the target",
+                        version_name(version)
+                    ));
                 }
                 _ => {}
             }
         }
 
-        plan.steps.extend(deferred_deletions.into_iter().rev().map(ImportStep::Delete));
+        plan.steps
+            .extend(deferred_deletions.into_iter().rev().map(ImportStep::Delete));
         plan.plan_configs(source, target).await?;
         // A read-only subject is rejected, because it would lose that mode if the import were killed.
         let changed_subjects =
@@ -163,9 +176,12 @@ impl<'a> ImportPlan<'a> {
             .iter()
             .filter_map(Value::as_object)
             .flat_map(|rule_set| rule_set.values());
-        let has_rules = rule_lists.filter_map(Value::as_array).any(|rules| !rules.is_empty());
+        let has_rules = rule_lists
+            .filter_map(Value::as_array)
+            .any(|rules| !rules.is_empty());
         if has_rules && policy == RuleSetPolicy::Drop {
-            self.notes.push(format!("{} loses its rule set", version_name(version)));
+            self.notes
+                .push(format!("{} loses its rule set", version_name(version)));
         } else if has_rules {
             self.problems.push(format!(
                 "{} has a rule set; --without-rules copies it without",
@@ -208,7 +224,11 @@ impl<'a> ImportPlan<'a> {
                     .filter(|((subject, _), _)| *subject == key.0);
                 let references =
                     references.filter_map(|reference| source.versions.get_key_value(&reference));
-                stack.extend(references.chain(previous_version).map(|entry| (entry, false)));
+                stack.extend(
+                    references
+                        .chain(previous_version)
+                        .map(|entry| (entry, false)),
+                );
             }
         }
         ordered
@@ -221,16 +241,24 @@ impl<'a> ImportPlan<'a> {
         target: &RegistryClient,
     ) -> Result<(), RegistryClientError> {
         let subjects: Vec<String> = target
-            .get(RegistryCall::Subjects { prefix: String::new(), shown: DeletedFilter::Live })
+            .get(RegistryCall::Subjects {
+                prefix: String::new(),
+                shown: DeletedFilter::Live,
+            })
             .await?;
         let target_config = target.explicit_config(None).await?;
-        let target_config =
-            Config { normalize: target_config.normalize.or(Some(false)), ..target_config };
+        let target_config = Config {
+            normalize: target_config.normalize.or(Some(false)),
+            ..target_config
+        };
         let mut inherited = config_changes(source.config, target_config);
         if inherited != Config::default()
-            && subjects.iter().all(|subject| source.configs.contains_key(subject))
+            && subjects
+                .iter()
+                .all(|subject| source.configs.contains_key(subject))
         {
-            self.steps.push(ImportStep::Configure(None, std::mem::take(&mut inherited)));
+            self.steps
+                .push(ImportStep::Configure(None, std::mem::take(&mut inherited)));
         }
 
         for (subject, subject_config) in &source.configs {
@@ -252,7 +280,8 @@ impl<'a> ImportPlan<'a> {
                 config_changes(desired, target.explicit_config(Some(subject)).await?)
             };
             if change != Config::default() {
-                self.steps.push(ImportStep::Configure(Some(subject), change));
+                self.steps
+                    .push(ImportStep::Configure(Some(subject), change));
             }
         }
         Ok(())
@@ -265,7 +294,9 @@ fn config_changes(desired: Config, current: Config) -> Config {
         compatibility_level: desired
             .compatibility_level
             .filter(|level| Some(*level) != current.compatibility_level),
-        normalize: desired.normalize.filter(|normalize| Some(*normalize) != current.normalize),
+        normalize: desired
+            .normalize
+            .filter(|normalize| Some(*normalize) != current.normalize),
     }
 }
 
@@ -285,20 +316,32 @@ async fn find_conflict(
 ) -> Result<Option<String>, RegistryClientError> {
     let source_schema = &version.definition;
     if presence == Presence::InTarget {
-        let id = target.fetch_version(&version.subject, version.version).await?.definition.id;
+        let id = target
+            .fetch_version(&version.subject, version.version)
+            .await?
+            .definition
+            .id;
         if id != source_schema.id {
-            return Ok(Some(format!("it has id {}, and in the target id {id}", source_schema.id)));
+            return Ok(Some(format!(
+                "it has id {}, and in the target id {id}",
+                source_schema.id
+            )));
         }
     }
 
     let parsed = parse_with_references(source, source_schema);
-    if let Some(SchemaWithImports { definition: target_schema, imports }) =
-        target.fetch_bundle(SchemaId::Id(source_schema.id)).await?
+    if let Some(SchemaWithImports {
+        definition: target_schema,
+        imports,
+    }) = target.fetch_bundle(SchemaId::Id(source_schema.id)).await?
     {
         let has_same_identity = || {
             let target_schema =
                 Schema::parse(target_schema.schema_type, &target_schema.schema, &imports);
-            target_schema.ok().zip(parsed.ok()).is_some_and(|(a, b)| a.identity() == b.identity())
+            target_schema
+                .ok()
+                .zip(parsed.ok())
+                .is_some_and(|(a, b)| a.identity() == b.identity())
         };
         let references_of =
             |definition: &SchemaDefinition| BTreeSet::from_iter(definition.references.clone());
@@ -307,16 +350,25 @@ async fn find_conflict(
             && non_empty(target_schema.metadata.as_ref())
                 == non_empty(source_schema.metadata.as_ref())
             && (target_schema.schema == source_schema.schema || has_same_identity());
-        return Ok((!is_same)
-            .then(|| format!("the target has given id {} to another schema", source_schema.id)));
+        return Ok((!is_same).then(|| {
+            format!(
+                "the target has given id {} to another schema",
+                source_schema.id
+            )
+        }));
     }
 
     if let Some(guid) = source_schema.guid
         && target.is_walser()
         && let Some(target_schema) = target
-            .find::<SchemaDefinition>(RegistryCall::Schema { mark: SchemaId::Guid(guid) })
+            .find::<SchemaDefinition>(RegistryCall::Schema {
+                mark: SchemaId::Guid(guid),
+            })
             .await?
-        && !source.versions.values().any(|version| version.definition.id == target_schema.id)
+        && !source
+            .versions
+            .values()
+            .any(|version| version.definition.id == target_schema.id)
         && target_schema.schema != source_schema.schema
     {
         return Ok(Some(format!(
@@ -325,13 +377,19 @@ async fn find_conflict(
         )));
     }
     // Another kind of registry may accept what Walser cannot parse.
-    Ok(if target.is_walser() { parsed.err() } else { None })
+    Ok(if target.is_walser() {
+        parsed.err()
+    } else {
+        None
+    })
 }
 
 /// Returns the metadata unless it is empty at every depth. Registries differ in whether they show empty metadata.
 pub(super) fn non_empty(metadata: Option<&Value>) -> Option<&Value> {
     metadata.filter(|value| match value {
-        Value::Object(fields) => fields.values().any(|field| non_empty(Some(field)).is_some()),
+        Value::Object(fields) => fields
+            .values()
+            .any(|field| non_empty(Some(field)).is_some()),
         Value::Array(items) => !items.is_empty(),
         other => !other.is_null(),
     })
@@ -344,7 +402,9 @@ fn parse_with_references(
 ) -> Result<Schema, String> {
     let mut walk = ReferenceWalk::new(&definition.references);
     while let Some(reference) = walk.next_reference() {
-        let referenced = source.versions.get(&(reference.subject.clone(), reference.version));
+        let referenced = source
+            .versions
+            .get(&(reference.subject.clone(), reference.version));
         let referenced =
             referenced.ok_or_else(|| format!("it needs the subject {}", reference.subject))?;
         walk.add_schema(reference, &referenced.definition)?;
@@ -370,7 +430,12 @@ impl fmt::Display for ImportStep<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             ImportStep::Register(version) => {
-                write!(f, "copy {} with id {}", version_name(version), version.definition.id)
+                write!(
+                    f,
+                    "copy {} with id {}",
+                    version_name(version),
+                    version.definition.id
+                )
             }
             ImportStep::Delete(version) => write!(f, "soft-delete {}", version_name(version)),
             ImportStep::Configure(subject, config) => {

@@ -7,7 +7,11 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use registry::{DeletedFilter, RegistryCall, SchemaId, Submission, VersionSelector};
 use serde_json::{Value, json};
 
-const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'_')
+    .remove(b'.')
+    .remove(b'~');
 
 #[derive(Clone, Debug)]
 pub(super) struct Request {
@@ -20,7 +24,11 @@ pub(super) struct Request {
 impl Request {
     /// Builds the request of Confluent's REST API for a schema registry call. That API cannot return a schema together with its references, so for `Call::Bundle` this requests only the root schema.
     pub(super) fn for_call(call: &RegistryCall) -> Request {
-        let without_body = |method, target| Request { method, target, body: None };
+        let without_body = |method, target| Request {
+            method,
+            target,
+            body: None,
+        };
         let get = |target| without_body(Method::GET, target);
         let delete = |target| without_body(Method::DELETE, target);
         let put = |target, body| Request {
@@ -30,46 +38,81 @@ impl Request {
         };
         let post = |target, submission: &Submission, normalize: &bool| {
             let body = Some(without_unset_fields(json!(submission)));
-            Request { method: Method::POST, target, body }.with_flag("normalize", *normalize)
+            Request {
+                method: Method::POST,
+                target,
+                body,
+            }
+            .with_flag("normalize", *normalize)
         };
 
         match call {
-            RegistryCall::Register { subject, submission, normalize } => {
-                post(versions_path(subject), submission, normalize)
-            }
-            RegistryCall::LookUp { subject, submission, normalize, shown } => {
-                post(subject_path("/subjects", Some(subject)), submission, normalize)
-                    .with_deleted_filter(*shown)
-            }
-            RegistryCall::WithMetadata { subject, properties, shown } => {
+            RegistryCall::Register {
+                subject,
+                submission,
+                normalize,
+            } => post(versions_path(subject), submission, normalize),
+            RegistryCall::LookUp {
+                subject,
+                submission,
+                normalize,
+                shown,
+            } => post(
+                subject_path("/subjects", Some(subject)),
+                submission,
+                normalize,
+            )
+            .with_deleted_filter(*shown),
+            RegistryCall::WithMetadata {
+                subject,
+                properties,
+                shown,
+            } => {
                 let request = get(subject_path("/subjects", Some(subject)) + "/metadata")
                     .with_deleted_filter(*shown);
-                let pairs =
-                    properties.iter().flat_map(|(key, value)| [("key", key), ("value", value)]);
+                let pairs = properties
+                    .iter()
+                    .flat_map(|(key, value)| [("key", key), ("value", value)]);
                 pairs.fold(request, |request, (name, text)| {
                     request.with_param(name, utf8_percent_encode(text, ESCAPED))
                 })
             }
-            RegistryCall::Check { subject, submission, normalize, against } => {
-                let path = against
-                    .map_or_else(|| versions_path(subject), |which| version_path(subject, which));
+            RegistryCall::Check {
+                subject,
+                submission,
+                normalize,
+                against,
+            } => {
+                let path = against.map_or_else(
+                    || versions_path(subject),
+                    |which| version_path(subject, which),
+                );
                 post(format!("/compatibility{path}"), submission, normalize)
                     .with_flag("verbose", true)
             }
-            RegistryCall::Subjects { prefix, shown } => {
-                get("/subjects".to_owned()).with_prefix(prefix).with_deleted_filter(*shown)
-            }
+            RegistryCall::Subjects { prefix, shown } => get("/subjects".to_owned())
+                .with_prefix(prefix)
+                .with_deleted_filter(*shown),
             RegistryCall::Versions { subject, shown } => {
                 get(versions_path(subject)).with_deleted_filter(*shown)
             }
-            RegistryCall::Version { subject, which, shown } => {
-                get(version_path(subject, *which)).with_deleted_filter(*shown)
-            }
-            RegistryCall::All { prefix, shown, latest_only, page } => {
-                let request =
-                    get("/schemas".to_owned()).with_prefix(prefix).with_deleted_filter(*shown);
-                let request =
-                    request.with_flag("latestOnly", *latest_only).with_param("offset", page.offset);
+            RegistryCall::Version {
+                subject,
+                which,
+                shown,
+            } => get(version_path(subject, *which)).with_deleted_filter(*shown),
+            RegistryCall::All {
+                prefix,
+                shown,
+                latest_only,
+                page,
+            } => {
+                let request = get("/schemas".to_owned())
+                    .with_prefix(prefix)
+                    .with_deleted_filter(*shown);
+                let request = request
+                    .with_flag("latestOnly", *latest_only)
+                    .with_param("offset", page.offset);
                 page.limit
                     .into_iter()
                     .fold(request, |request, limit| request.with_param("limit", limit))
@@ -89,13 +132,16 @@ impl Request {
             RegistryCall::DeleteSubject { subject, permanent } => {
                 delete(subject_path("/subjects", Some(subject))).with_flag("permanent", *permanent)
             }
-            RegistryCall::DeleteVersion { subject, which, permanent } => {
-                delete(version_path(subject, *which)).with_flag("permanent", *permanent)
-            }
-            RegistryCall::Config { subject, default_to_global } => {
-                get(subject_path("/config", subject.as_ref()))
-                    .with_flag("defaultToGlobal", *default_to_global)
-            }
+            RegistryCall::DeleteVersion {
+                subject,
+                which,
+                permanent,
+            } => delete(version_path(subject, *which)).with_flag("permanent", *permanent),
+            RegistryCall::Config {
+                subject,
+                default_to_global,
+            } => get(subject_path("/config", subject.as_ref()))
+                .with_flag("defaultToGlobal", *default_to_global),
             RegistryCall::SetConfig { subject, config } => put(
                 subject_path("/config", subject.as_ref()),
                 json!({"compatibility": config.compatibility_level, "normalize": config.normalize}),
@@ -103,14 +149,20 @@ impl Request {
             RegistryCall::DeleteConfig { subject } => {
                 delete(subject_path("/config", subject.as_ref()))
             }
-            RegistryCall::Mode { subject, default_to_global } => {
-                get(subject_path("/mode", subject.as_ref()))
-                    .with_flag("defaultToGlobal", *default_to_global)
-            }
-            RegistryCall::SetMode { subject, mode, force } => {
-                put(subject_path("/mode", subject.as_ref()), json!({"mode": mode}))
-                    .with_flag("force", *force)
-            }
+            RegistryCall::Mode {
+                subject,
+                default_to_global,
+            } => get(subject_path("/mode", subject.as_ref()))
+                .with_flag("defaultToGlobal", *default_to_global),
+            RegistryCall::SetMode {
+                subject,
+                mode,
+                force,
+            } => put(
+                subject_path("/mode", subject.as_ref()),
+                json!({"mode": mode}),
+            )
+            .with_flag("force", *force),
             RegistryCall::DeleteMode { subject } => delete(subject_path("/mode", subject.as_ref())),
         }
     }
@@ -123,7 +175,11 @@ impl Request {
     }
 
     fn with_flag(self, name: &str, is_set: bool) -> Request {
-        if is_set { self.with_param(name, true) } else { self }
+        if is_set {
+            self.with_param(name, true)
+        } else {
+            self
+        }
     }
 
     fn with_deleted_filter(self, shown: DeletedFilter) -> Request {
@@ -172,11 +228,17 @@ pub(super) fn normalize_response(call: &RegistryCall, mut response: Value) -> Va
         | RegistryCall::SetConfig { .. }
         | RegistryCall::DeleteConfig { .. } => {
             // Older servers respond to a deletion with the bare level.
-            let levels = [&response["compatibilityLevel"], &response["compatibility"], &response];
+            let levels = [
+                &response["compatibilityLevel"],
+                &response["compatibility"],
+                &response,
+            ];
             let level = levels.into_iter().find(|level| level.is_string());
             json!({"compatibilityLevel": level, "normalize": response["normalize"], "whole": response})
         }
-        RegistryCall::Schema { mark: SchemaId::Id(id) } => {
+        RegistryCall::Schema {
+            mark: SchemaId::Id(id),
+        } => {
             if let Some(fields) = response.as_object_mut() {
                 fields.insert("id".to_owned(), json!(id));
             }

@@ -13,11 +13,26 @@ fn urls_are_read_as_people_write_them() {
         (" 'HTTPS://h/registry/'\r\n", "https://h/registry", None),
         ("h:8081", "http://h:8081", None),
         ("http://[::1]:1", "http://[::1]:1", None),
-        ("https://key:a/b+c@d%40@h", "https://h", Some("key:a/b+c@d@")),
+        (
+            "https://key:a/b+c@d%40@h",
+            "https://h",
+            Some("key:a/b+c@d@"),
+        ),
     ] {
-        assert_eq!(split_url(url), Some((base.to_owned(), login.map(str::to_owned))), "{url}");
+        assert_eq!(
+            split_url(url),
+            Some((base.to_owned(), login.map(str::to_owned))),
+            "{url}"
+        );
     }
-    for url in ["ftp://h", "http://", "http://a,http://b", "http://h?x", "http://h:99999", "a b"] {
+    for url in [
+        "ftp://h",
+        "http://",
+        "http://a,http://b",
+        "http://h?x",
+        "http://h:99999",
+        "a b",
+    ] {
         assert_eq!(split_url(url), None, "{url}");
     }
 }
@@ -35,7 +50,10 @@ fn a_subject_stays_one_segment() {
 
 #[test]
 fn a_body_has_only_what_is_set() {
-    let submission = Submission { schema: "\"int\"".into(), ..Submission::default() };
+    let submission = Submission {
+        schema: "\"int\"".into(),
+        ..Submission::default()
+    };
     let request = Request::for_call(&RegistryCall::Register {
         subject: "s".into(),
         submission,
@@ -47,9 +65,11 @@ fn a_body_has_only_what_is_set() {
 
 #[test]
 fn a_level_is_found_in_every_form() {
-    for answer in
-        [json!("FULL"), json!({"compatibility": "FULL"}), json!({"compatibilityLevel": "FULL"})]
-    {
+    for answer in [
+        json!("FULL"),
+        json!({"compatibility": "FULL"}),
+        json!({"compatibilityLevel": "FULL"}),
+    ] {
         let answer = normalize_response(&RegistryCall::DeleteConfig { subject: None }, answer);
         let config: Config = serde_json::from_value(answer).unwrap();
         assert_eq!(config.compatibility_level, Some(Level::Full));

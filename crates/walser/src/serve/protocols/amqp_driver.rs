@@ -8,7 +8,10 @@ use crate::serve::adapter::{Entry, RequiredDriver};
 
 pub(super) const ENTRY: Entry = Entry {
     listeners: &[],
-    driver: Some(RequiredDriver { feature: "amqp", is_used: has_queues }),
+    driver: Some(RequiredDriver {
+        feature: "amqp",
+        is_used: has_queues,
+    }),
     adapter: cfg_select! {
         any(feature = "amqp", feature = "stomp") => Some(crate::serve::adapter::new_adapter::<built::AmqpDriver>),
         _ => None,

@@ -33,7 +33,11 @@ const METRICS_LISTENERS: ListenerSetting = ListenerSetting {
 const LISTENERS: ListenerSetting = ListenerSetting {
     protocol: Protocol::AMQP_MANAGEMENT,
     label: "management",
-    feature: if cfg!(feature = "amqp") { "http" } else { "amqp" },
+    feature: if cfg!(feature = "amqp") {
+        "http"
+    } else {
+        "amqp"
+    },
     read_addresses: |config| config.amqp.management_listeners.clone(),
 };
 
@@ -59,21 +63,33 @@ mod built {
     impl<const IS_METRICS: bool> Adapter for RabbitMqHttpApi<IS_METRICS> {
         #[env::boxed]
         async fn bind(&mut self, binder: &mut Binder<'_>) -> Result<(), StartError> {
-            self.sockets =
-                binder.bind(if IS_METRICS { &METRICS_LISTENERS } else { &LISTENERS }).await?;
+            self.sockets = binder
+                .bind(if IS_METRICS {
+                    &METRICS_LISTENERS
+                } else {
+                    &LISTENERS
+                })
+                .await?;
             Ok(())
         }
 
         /// Starts an HTTP server on the bound sockets, with the routes of RabbitMQ's Prometheus endpoint or of its management API. Registers each listener under RabbitMQ's name for it.
         fn serve(&mut self, context: &ServeContext<'_>) {
-            let routes =
-                if IS_METRICS { amqp::prometheus::additions } else { amqp::management::additions };
+            let routes = if IS_METRICS {
+                amqp::prometheus::additions
+            } else {
+                amqp::management::additions
+            };
             let new_server =
                 || Server::new(context.gateway.clone(), context.open_files_max, routes());
             self.server = start_server(&mut self.sockets, new_server, |server, socket, tls| {
                 amqp::register_listener(
                     context.gateway,
-                    if IS_METRICS { "http/prometheus" } else { "http" },
+                    if IS_METRICS {
+                        "http/prometheus"
+                    } else {
+                        "http"
+                    },
                     &socket,
                     tls,
                 );

@@ -82,8 +82,16 @@ mod built {
                 };
 
                 let socket = listeners::proxy::apply_proxy_settings(socket, &config.security);
-                let tls = if listener.name == "HTTPS" { Tls::Required } else { Tls::Off };
-                self.sockets.push(BoundSocket { socket, address, tls });
+                let tls = if listener.name == "HTTPS" {
+                    Tls::Required
+                } else {
+                    Tls::Off
+                };
+                self.sockets.push(BoundSocket {
+                    socket,
+                    address,
+                    tls,
+                });
 
                 let url = console_url(listener, address.port(), &settings.path_prefix);
                 binder.addresses.console_urls.push(url);
@@ -139,7 +147,10 @@ mod built {
     /// Fails if the path prefix has unsafe characters, or if an allowed origin has no scheme, or has a path or a wildcard.
     fn check_http_settings(settings: &HttpConfig) -> Result<(), StartError> {
         let prefix = &settings.path_prefix;
-        if !prefix.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/-_.".contains(&byte)) {
+        if !prefix
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"/-_.".contains(&byte))
+        {
             return Err(invalid_setting(
                 "http.path.prefix",
                 prefix,
@@ -147,9 +158,15 @@ mod built {
             ));
         }
 
-        let is_origin =
-            |text: &str| text.split_once("://").is_some_and(|(_, host)| !host.contains(['/', '*']));
-        if let Some(origin) = settings.allowed_origins.iter().find(|origin| !is_origin(origin)) {
+        let is_origin = |text: &str| {
+            text.split_once("://")
+                .is_some_and(|(_, host)| !host.contains(['/', '*']))
+        };
+        if let Some(origin) = settings
+            .allowed_origins
+            .iter()
+            .find(|origin| !is_origin(origin))
+        {
             let advice = "name each origin, such as https://app.example.com";
             return Err(invalid_setting("http.allowed.origins", origin, advice));
         }
@@ -160,7 +177,10 @@ mod built {
     fn listener_on_kafka_host(config: &BrokerConfig) -> Option<Listener> {
         let (listener, has_tls) = config.derived_listener(Protocol::HTTP)?;
         let scheme = if has_tls { "HTTPS" } else { "HTTP" };
-        Some(Listener { name: scheme.to_owned(), ..listener })
+        Some(Listener {
+            name: scheme.to_owned(),
+            ..listener
+        })
     }
 
     /// Parses an item of `http.listeners`. Rejects a listener that other machines could reach without TLS and authentication, unless insecure listeners are allowed.
@@ -194,7 +214,10 @@ mod built {
         if listener.is_wildcard() {
             "localhost".clone_into(&mut listener.host);
         }
-        format!("{}{path_prefix}/", listener.to_string().to_ascii_lowercase())
+        format!(
+            "{}{path_prefix}/",
+            listener.to_string().to_ascii_lowercase()
+        )
     }
 
     fn invalid_setting(setting: &str, value: &str, advice: &str) -> StartError {

@@ -5,8 +5,11 @@ use gateway::Gateway;
 
 use crate::serve::adapter::{Adapter, Entry, new_adapter};
 
-pub(super) const ENTRY: Entry =
-    Entry { listeners: &[], driver: None, adapter: Some(new_adapter::<Insight>) };
+pub(super) const ENTRY: Entry = Entry {
+    listeners: &[],
+    driver: None,
+    adapter: Some(new_adapter::<Insight>),
+};
 
 #[derive(Default)]
 struct Insight;

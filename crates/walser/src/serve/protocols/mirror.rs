@@ -6,7 +6,10 @@ use crate::serve::adapter::{Entry, RequiredDriver};
 
 pub(super) const ENTRY: Entry = Entry {
     listeners: &[],
-    driver: Some(RequiredDriver { feature: "mirror", is_used: has_mirrors }),
+    driver: Some(RequiredDriver {
+        feature: "mirror",
+        is_used: has_mirrors,
+    }),
     adapter: cfg_select! {
         feature = "mirror" => Some(crate::serve::adapter::new_adapter::<built::Mirror>),
         _ => None,

@@ -9,7 +9,10 @@ use crate::serve::sockets::ListenerSetting;
 
 pub(super) const ENTRY: Entry = Entry {
     listeners: &[LISTENERS],
-    driver: Some(RequiredDriver { feature: "mqtt", is_used: has_sessions }),
+    driver: Some(RequiredDriver {
+        feature: "mqtt",
+        is_used: has_sessions,
+    }),
     adapter: cfg_select! {
         feature = "mqtt" => Some(crate::serve::adapter::new_adapter::<built::Mqtt>),
         _ => None,

@@ -9,7 +9,10 @@ use crate::serve::sockets::ListenerSetting;
 
 pub(super) const ENTRY: Entry = Entry {
     listeners: &[TCP_LISTENERS, WEBSOCKET_LISTENERS],
-    driver: Some(RequiredDriver { feature: "nats", is_used: has_actors_or_services }),
+    driver: Some(RequiredDriver {
+        feature: "nats",
+        is_used: has_actors_or_services,
+    }),
     adapter: cfg_select! {
         feature = "nats" => Some(crate::serve::adapter::new_adapter::<built::Nats>),
         _ => None,
@@ -115,9 +118,11 @@ mod built {
             .find(|listener| listener.name != config.node_listener)
             .or(kafka_listeners.first());
         match client_listener {
-            Some(listener) if bound_address.ip().is_unspecified() => {
-                Listener { port: bound_address.port(), ..listener.clone() }.host_and_port()
+            Some(listener) if bound_address.ip().is_unspecified() => Listener {
+                port: bound_address.port(),
+                ..listener.clone()
             }
+            .host_and_port(),
             _ => bound_address.to_string(),
         }
     }

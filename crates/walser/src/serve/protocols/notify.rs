@@ -8,8 +8,11 @@ use crate::serve::adapter::{Adapter, Entry, StopPhase, new_adapter};
 use crate::serve::failure::StartError;
 use crate::serve::sockets::Binder;
 
-pub(super) const ENTRY: Entry =
-    Entry { listeners: &[], driver: None, adapter: Some(new_adapter::<Notify>) };
+pub(super) const ENTRY: Entry = Entry {
+    listeners: &[],
+    driver: None,
+    adapter: Some(new_adapter::<Notify>),
+};
 
 #[derive(Default)]
 struct Notify {

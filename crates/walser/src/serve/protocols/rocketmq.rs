@@ -8,7 +8,10 @@ use crate::serve::sockets::ListenerSetting;
 
 pub(super) const ENTRY: Entry = Entry {
     listeners: &[GRPC_LISTENERS, REMOTING_LISTENERS],
-    driver: Some(RequiredDriver { feature: "rocketmq", is_used: has_transactions_to_check }),
+    driver: Some(RequiredDriver {
+        feature: "rocketmq",
+        is_used: has_transactions_to_check,
+    }),
     adapter: cfg_select! {
         feature = "rocketmq" => Some(crate::serve::adapter::new_adapter::<built::RocketMq>),
         _ => None,
@@ -84,8 +87,11 @@ mod built {
             self.grpc_server = start_server(&mut self.grpc_sockets, new_server, Server::listen);
 
             let new_server = || RemotingServer::new(context.gateway.clone());
-            self.remoting_server =
-                start_server(&mut self.remoting_sockets, new_server, RemotingServer::listen);
+            self.remoting_server = start_server(
+                &mut self.remoting_sockets,
+                new_server,
+                RemotingServer::listen,
+            );
         }
 
         /// Stops both RocketMQ servers in the last phase of the node's shutdown.
@@ -105,7 +111,9 @@ mod built {
     }
 
     fn is_host_and_port(text: &str) -> bool {
-        let Some((host, port)) = text.rsplit_once(':') else { return false };
+        let Some((host, port)) = text.rsplit_once(':') else {
+            return false;
+        };
         !host.is_empty()
             && !host.contains([' ', ',', ';', '/'])
             && port.parse::<NonZeroU16>().is_ok()

@@ -64,11 +64,17 @@ pub(super) async fn restore(
 ) -> Result<(), Failure> {
     let env = Env::system();
     let disk = &*env.disk;
-    let new_dir =
-        NewDataDir { path: &args.data_dir, node_id: args.node_id, kind: BuildKind::RESTORE };
+    let new_dir = NewDataDir {
+        path: &args.data_dir,
+        node_id: args.node_id,
+        kind: BuildKind::RESTORE,
+    };
     let interrupted_run = RestoreMarker::read(disk, &new_dir.temporary_path()?);
 
-    let id = args.id.as_deref().or(interrupted_run.as_ref().map(|marker| &*marker.backup));
+    let id = args
+        .id
+        .as_deref()
+        .or(interrupted_run.as_ref().map(|marker| &*marker.backup));
     let mut backup = read_backup(bucket, id).await?;
     if id.is_none() && !backup.covers_whole_cluster() {
         return Err(Failure::usage(format!(
@@ -79,7 +85,9 @@ pub(super) async fn restore(
 
     let mut image = backup.image(backup_password().as_deref())?;
     // A resumed restore must not mix the notifications of two backups.
-    let same_backup_run = interrupted_run.as_ref().filter(|marker| marker.backup == backup.id);
+    let same_backup_run = interrupted_run
+        .as_ref()
+        .filter(|marker| marker.backup == backup.id);
     let resumed_access_id =
         same_backup_run.map(|marker| marker.access_from.as_ref().unwrap_or(&marker.backup));
     let access_id = args.access_from.as_ref().or(resumed_access_id).cloned();
@@ -125,7 +133,10 @@ pub(super) async fn restore(
     }
 
     let mut missing_parts = backup.describe_missing_data();
-    if interrupted_run.as_ref().is_some_and(|marker| marker.incomplete) {
+    if interrupted_run
+        .as_ref()
+        .is_some_and(|marker| marker.incomplete)
+    {
         missing_parts.push(
             "the interrupted run may have skipped lost objects; 'walser backup verify' names them"
                 .to_owned(),
@@ -147,7 +158,11 @@ pub(super) async fn restore(
     crate::descriptors::raise_open_file_limit(/* max_connections */ 0);
     let dir = new_dir.open(&env, &marker.cluster_id)?;
     marker.write(disk, dir.path())?;
-    let on_loss = if args.incomplete { OnLostObject::Skip } else { OnLostObject::Fail };
+    let on_loss = if args.incomplete {
+        OnLostObject::Skip
+    } else {
+        OnLostObject::Fail
+    };
     let restorer = LogRestorer {
         bucket,
         image: &image,
@@ -157,7 +172,12 @@ pub(super) async fn restore(
         progress,
     };
     marker.lacks.extend(
-        with_progress(progress, Some(backup.bytes()), restorer.restore_all(&backup)).await?,
+        with_progress(
+            progress,
+            Some(backup.bytes()),
+            restorer.restore_all(&backup),
+        )
+        .await?,
     );
     marker.write(disk, dir.path())?;
 
@@ -167,7 +187,12 @@ pub(super) async fn restore(
         disk.remove_dir_all(&partial_metadata_dir)?;
     }
     new_dir
-        .finish(&env, dir, &marker.cluster_id, bootstrap_operations(NodeId(args.node_id), &image)?)
+        .finish(
+            &env,
+            dir,
+            &marker.cluster_id,
+            bootstrap_operations(NodeId(args.node_id), &image)?,
+        )
         .await?;
     if args.connection.output == OutputFormat::Table {
         print_next_steps(args, &backup, &image)?;
@@ -253,14 +278,22 @@ fn print_offset_ranges(format: OutputFormat, backup: &Backup) -> Result<(), Fail
         ]);
     }
     let value = json!({ "id": backup.id, "began": time_json(Some(backup.began_ms)), "partitions": rows.to_json() });
-    Ok(output::print_json_or_text(format, &value, &(format_headline(backup) + &rows.to_table()))?)
+    Ok(output::print_json_or_text(
+        format,
+        &value,
+        &(format_headline(backup) + &rows.to_table()),
+    )?)
 }
 
 /// Prints the commands that start the restored cluster and that resume its retention.
 fn print_next_steps(args: &RestoreArgs, backup: &Backup, image: &Image) -> std::io::Result<()> {
     let program = output::program_name();
     let data_dir = output::shell_quote(&args.data_dir.to_string_lossy());
-    let secure_flag = if metadata::decide::was_secured(image) { " --secure" } else { "" };
+    let secure_flag = if metadata::decide::was_secured(image) {
+        " --secure"
+    } else {
+        ""
+    };
     output::print(&format!(
         "restored   {}\nnext       {program} start --data-dir {data_dir}{secure_flag}, with the settings of the first cluster\n\
          later      {program} config set log.retention.hold=false, because retention deletes nothing until then\n",
@@ -271,14 +304,25 @@ fn print_next_steps(args: &RestoreArgs, backup: &Backup, image: &Image) -> std::
 /// Builds the metadata operations that give the new cluster the backup's metadata `image`. They also suspend retention, so that it deletes no restored records.
 fn bootstrap_operations(node: NodeId, image: &Image) -> Result<Vec<Operation>, Failure> {
     let config_change = ConfigChange::Incremental(vec![
-        ("log.retention.hold".to_owned(), ConfigEdit::Set("true".to_owned())),
+        (
+            "log.retention.hold".to_owned(),
+            ConfigEdit::Set("true".to_owned()),
+        ),
         // The new cluster has its own prefix in the bucket, so it may write and delete there.
         ("remote.storage.read.only".to_owned(), ConfigEdit::Delete),
-        ("remote.storage.delete.paused".to_owned(), ConfigEdit::Delete),
-        ("remote.storage.ahead.found.ms".to_owned(), ConfigEdit::Delete),
+        (
+            "remote.storage.delete.paused".to_owned(),
+            ConfigEdit::Delete,
+        ),
+        (
+            "remote.storage.ahead.found.ms".to_owned(),
+            ConfigEdit::Delete,
+        ),
     ]);
-    let alterations =
-        vec![ConfigAlteration { resource: ConfigResource::ClusterDefault, change: config_change }];
+    let alterations = vec![ConfigAlteration {
+        resource: ConfigResource::ClusterDefault,
+        change: config_change,
+    }];
     let mut operations = metadata::decide::restore_operations(node, &image.to_records())
         .map_err(|error| Failure::failed(error.to_string()))?;
     operations.push(Operation::AlterConfigs { alterations });
@@ -301,7 +345,11 @@ impl LogRestorer<'_> {
         let mut skipped = Vec::new();
         let mut failures = Vec::new();
         let mut advice = INCOMPLETE_ADVICE;
-        for partition in backup.partitions.iter().filter(|partition| partition.end > 0) {
+        for partition in backup
+            .partitions
+            .iter()
+            .filter(|partition| partition.end > 0)
+        {
             match self.restore_partition(partition).await {
                 Ok(lost_objects) => skipped.extend(lost_objects),
                 Err(error) => {
@@ -347,9 +395,14 @@ impl LogRestorer<'_> {
             .dir
             .open_log(&topic.name, saved_partition.partition, topic.id.0, config)
             .map_err(to_backup_error)?;
-        let skipped =
-            backup::restore_log(self.bucket, saved_partition, &log, self.on_loss, self.progress)
-                .await?;
+        let skipped = backup::restore_log(
+            self.bucket,
+            saved_partition,
+            &log,
+            self.on_loss,
+            self.progress,
+        )
+        .await?;
         log.close().map(|()| skipped).map_err(to_backup_error)
     }
 }

@@ -49,18 +49,31 @@ pub(crate) fn open_bucket(url: &str, args: &BucketArgs) -> Result<Bucket, Failur
     let mut settings = Settings::new();
     let mut errors = settings
         .add_environment(variables.filter(|(name, _)| name.starts_with("WALSER_REMOTE_STORAGE_")));
-    errors.extend(args.set.iter().filter_map(|assignment| settings.set_flag(assignment).err()));
-    errors.extend(settings.set("remote.storage.url", &url, Source::Flag("URL".into())).err());
+    errors.extend(
+        args.set
+            .iter()
+            .filter_map(|assignment| settings.set_flag(assignment).err()),
+    );
+    errors.extend(
+        settings
+            .set("remote.storage.url", &url, Source::Flag("URL".into()))
+            .err(),
+    );
     if !errors.is_empty() {
         return Err(Failure::invalid_settings(&errors));
     }
 
-    let has_credentials = ["credentials", "access.key.id"]
-        .iter()
-        .any(|suffix| !settings.explicit(&format!("remote.storage.{suffix}")).is_empty());
+    let has_credentials = ["credentials", "access.key.id"].iter().any(|suffix| {
+        !settings
+            .explicit(&format!("remote.storage.{suffix}"))
+            .is_empty()
+    });
     let config = BrokerConfig::from_settings(settings)
         .map_err(|errors| Failure::invalid_settings(&errors))?;
-    let mut config = config.remote.bucket.ok_or_else(|| Failure::usage("the URL is empty"))?;
+    let mut config = config
+        .remote
+        .bucket
+        .ok_or_else(|| Failure::usage("the URL is empty"))?;
     if !has_credentials {
         config.credentials = BucketCredentials::Environment;
     }
@@ -88,17 +101,29 @@ pub(super) fn time_json(ms: Option<i64>) -> Value {
 /// Builds a selection of topics with sorted, unique patterns. So equal selections compare equal, which `prune` relies on.
 pub(super) fn topic_selection(topics: &[String], excluded: &[String]) -> TopicSelection {
     let sorted = |patterns: &[String]| {
-        Vec::from_iter(std::collections::BTreeSet::from_iter(patterns.iter().cloned()))
+        Vec::from_iter(std::collections::BTreeSet::from_iter(
+            patterns.iter().cloned(),
+        ))
     };
-    TopicSelection { topics: sorted(topics), excluded: sorted(excluded) }
+    TopicSelection {
+        topics: sorted(topics),
+        excluded: sorted(excluded),
+    }
 }
 
 /// Succeeds if `problems` is empty. Otherwise fails with a line for each, up to a limit, and then `summary`.
 pub(super) fn fail_on_problems(problems: &[String], summary: &str) -> Result<(), Failure> {
-    let mut failures =
-        Vec::from_iter(problems.iter().take(PROBLEMS_SHOWN_MAX).map(Failure::failed));
+    let mut failures = Vec::from_iter(
+        problems
+            .iter()
+            .take(PROBLEMS_SHOWN_MAX)
+            .map(Failure::failed),
+    );
     if problems.len() > failures.len() {
-        failures.push(Failure::failed(format!("and {} more", problems.len() - failures.len())));
+        failures.push(Failure::failed(format!(
+            "and {} more",
+            problems.len() - failures.len()
+        )));
     }
     failures.extend((!problems.is_empty()).then(|| Failure::failed(summary)));
     Failure::combine(failures)
@@ -110,10 +135,14 @@ pub(super) async fn read_backup(
     requested_id: Option<&str>,
 ) -> Result<Backup, Failure> {
     let ids = Backup::list_ids(bucket).await.map_err(BackupError::from)?;
-    let id =
-        ids.iter().rfind(|id| requested_id.is_none_or(|requested_id| requested_id.trim() == *id));
-    let description =
-        if requested_id.is_some() { "such backup; see 'walser backup list'" } else { "backup" };
+    let id = ids
+        .iter()
+        .rfind(|id| requested_id.is_none_or(|requested_id| requested_id.trim() == *id));
+    let description = if requested_id.is_some() {
+        "such backup; see 'walser backup list'"
+    } else {
+        "backup"
+    };
     let id =
         id.ok_or_else(|| Failure::not_found(format!("{} has no {description}", bucket.url())))?;
     let backup = Backup::read(bucket, id).await?;

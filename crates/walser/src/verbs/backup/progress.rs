@@ -23,8 +23,9 @@ pub(super) async fn with_progress<T>(
         loop {
             bar.set_position(progress.bytes());
             if bar.is_hidden() && next_line_due.has_passed() {
-                let total_suffix =
-                    total.map(|total| format!(" of {}", format_size(total))).unwrap_or_default();
+                let total_suffix = total
+                    .map(|total| format!(" of {}", format_size(total)))
+                    .unwrap_or_default();
                 eprintln!("progress: {}{total_suffix}", format_size(progress.bytes()));
                 next_line_due = Deadline::after(LOG_LINE_INTERVAL);
             }

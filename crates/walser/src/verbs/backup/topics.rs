@@ -53,7 +53,11 @@ pub(super) async fn restore(
         );
         return Failure::combine(vec![error.into(), Failure::failed(advice)]);
     }
-    for topic in plan.topics.iter().filter(|_| args.connection.output == OutputFormat::Table) {
+    for topic in plan
+        .topics
+        .iter()
+        .filter(|_| args.connection.output == OutputFormat::Table)
+    {
         output::print(&format!("restored   {}\n", topic.name()))?;
         // The restore has relaxed these retention settings. The user gets the command that sets each back.
         for (setting, value) in &topic.overridden_settings {
@@ -91,8 +95,16 @@ fn restore_options(args: &RestoreArgs) -> Result<TopicOptions, Failure> {
             .map(|until| until.timestamp_ms(now_ms).ok_or_else(not_a_time))
             .transpose()?,
         earlier_backup: None,
-        excluded_groups: args.exclude_groups.iter().map(|group| group.trim().to_owned()).collect(),
-        on_loss: if args.incomplete { OnLostObject::Skip } else { OnLostObject::Fail },
+        excluded_groups: args
+            .exclude_groups
+            .iter()
+            .map(|group| group.trim().to_owned())
+            .collect(),
+        on_loss: if args.incomplete {
+            OnLostObject::Skip
+        } else {
+            OnLostObject::Fail
+        },
     })
 }
 
@@ -112,9 +124,13 @@ async fn find_backup(
     }
 
     let newest = read_backup(bucket, None).await?;
-    let unmatched_pattern = options.selection.check_patterns_match(newest.topics()).err();
-    let cause =
-        unmatched_pattern.map(|pattern| format!("; in the newest, {pattern}")).unwrap_or_default();
+    let unmatched_pattern = options
+        .selection
+        .check_patterns_match(newest.topics())
+        .err();
+    let cause = unmatched_pattern
+        .map(|pattern| format!("; in the newest, {pattern}"))
+        .unwrap_or_default();
     Err(Failure::not_found(format!(
         "no backup in {} has {}{cause}",
         bucket.url(),
@@ -129,20 +145,35 @@ async fn find_in_cluster(
     cluster_id: Option<&str>,
 ) -> Result<Option<Backup>, Failure> {
     let mut candidate: Option<Backup> = None;
-    for id in Backup::list_ids(bucket).await.map_err(BackupError::from)?.iter().rev() {
+    for id in Backup::list_ids(bucket)
+        .await
+        .map_err(BackupError::from)?
+        .iter()
+        .rev()
+    {
         let backup = match Backup::read(bucket, id).await {
             Err(error) if error.is_lost_object() => {
-                eprintln!("warning: {}", output::escape_control_chars(&error.to_string()));
+                eprintln!(
+                    "warning: {}",
+                    output::escape_control_chars(&error.to_string())
+                );
                 continue;
             }
             result => result?,
         };
         let is_other_cluster = cluster_id.is_some_and(|cluster_id| cluster_id != backup.cluster_id);
-        if is_other_cluster || options.selection.check_patterns_match(backup.topics()).is_err() {
+        if is_other_cluster
+            || options
+                .selection
+                .check_patterns_match(backup.topics())
+                .is_err()
+        {
             continue;
         }
 
-        let is_after_time = options.until_ms.is_some_and(|until_ms| backup.time_ms() >= until_ms);
+        let is_after_time = options
+            .until_ms
+            .is_some_and(|until_ms| backup.time_ms() >= until_ms);
         // The scan runs from the newest backup to the oldest, and ends at the first one before `--until`.
         if let Some(later) = &candidate
             && !is_after_time
@@ -164,7 +195,11 @@ fn warn_of_recreated_topics(chosen: &Backup, earlier: &Backup, options: &TopicOp
     for old_partition in
         first_partitions.filter(|partition| options.selection.includes(&partition.topic))
     {
-        if chosen.partitions.iter().all(|partition| partition.topic_id != old_partition.topic_id) {
+        if chosen
+            .partitions
+            .iter()
+            .all(|partition| partition.topic_id != old_partition.topic_id)
+        {
             eprintln!(
                 "warning: {}",
                 output::escape_control_chars(&format!(
@@ -185,12 +220,20 @@ async fn last_backup_before_until(
     let Some(until_ms) = options.until_ms.filter(|ms| *ms < chosen.time_ms()) else {
         return Ok(None);
     };
-    for id in Backup::list_ids(bucket).await.map_err(BackupError::from)?.iter().rev() {
+    for id in Backup::list_ids(bucket)
+        .await
+        .map_err(BackupError::from)?
+        .iter()
+        .rev()
+    {
         let backup = match Backup::read(bucket, id).await {
             Err(error) if error.is_lost_object() => continue,
             result => result?,
         };
-        let has_topics = options.selection.check_patterns_match(backup.topics()).is_ok();
+        let has_topics = options
+            .selection
+            .check_patterns_match(backup.topics())
+            .is_ok();
         if has_topics && backup.cluster_id == chosen.cluster_id && backup.time_ms() <= until_ms {
             return Ok(Some(backup));
         }
@@ -200,8 +243,10 @@ async fn last_backup_before_until(
 
 /// Warns of each partition whose start offset is higher in the `chosen` backup than in the `earlier` one, which was taken before `--until`. The missing records may have been deleted after that time.
 fn warn_of_deletions(chosen: &Backup, earlier: &Backup, options: &TopicOptions) {
-    for old in
-        earlier.partitions.iter().filter(|partition| options.selection.includes(&partition.topic))
+    for old in earlier
+        .partitions
+        .iter()
+        .filter(|partition| options.selection.includes(&partition.topic))
     {
         let new = chosen.partitions.iter().find(|partition| {
             (partition.topic_id, partition.partition) == (old.topic_id, old.partition)

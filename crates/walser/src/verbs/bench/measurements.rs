@@ -10,8 +10,13 @@ use crate::failure::Failure;
 use crate::output::{self, format_count};
 use crate::units::per_second;
 
-const PERCENTILES: [(&str, f64); 5] =
-    [("p50", 0.5), ("p90", 0.9), ("p99", 0.99), ("p99.9", 0.999), ("max", 1.0)];
+const PERCENTILES: [(&str, f64); 5] = [
+    ("p50", 0.5),
+    ("p90", 0.9),
+    ("p99", 0.99),
+    ("p99.9", 0.999),
+    ("max", 1.0),
+];
 
 /// Longer latencies count as an hour.
 const LATENCY_MICROS_MAX: u64 = 3_600_000_000;
@@ -29,7 +34,11 @@ impl Measurements {
     pub(super) fn new() -> Result<Measurements, Failure> {
         let latencies =
             Histogram::new_with_max(LATENCY_MICROS_MAX, 2).map_err(histogram_failure)?;
-        Ok(Measurements { records: 0, bytes: 0, latencies })
+        Ok(Measurements {
+            records: 0,
+            bytes: 0,
+            latencies,
+        })
     }
 
     pub(super) fn count_record(&mut self, bytes: usize) {
@@ -38,13 +47,16 @@ impl Measurements {
     }
 
     pub(super) fn record_latency(&mut self, latency: Duration) {
-        self.latencies.saturating_record(u64::try_from(latency.as_micros()).unwrap_or(u64::MAX));
+        self.latencies
+            .saturating_record(u64::try_from(latency.as_micros()).unwrap_or(u64::MAX));
     }
 
     pub(super) fn merge(&mut self, other: &Measurements) -> Result<(), Failure> {
         self.records += other.records;
         self.bytes += other.bytes;
-        self.latencies.add(&other.latencies).map_err(histogram_failure)
+        self.latencies
+            .add(&other.latencies)
+            .map_err(histogram_failure)
     }
 
     /// Prints the benchmark's throughput and latency percentiles. `latency_unit` names what one latency measures, such as a record or a fetch.
@@ -55,7 +67,10 @@ impl Measurements {
         format: OutputFormat,
     ) -> Result<(), Failure> {
         let percentiles = PERCENTILES.map(|(name, quantile)| {
-            (name, self.latencies.value_at_quantile(quantile) as f64 / 1e3)
+            (
+                name,
+                self.latencies.value_at_quantile(quantile) as f64 / 1e3,
+            )
         });
         let record_rate = per_second(self.records, elapsed);
         let byte_rate = per_second(self.bytes, elapsed);
@@ -75,7 +90,9 @@ impl Measurements {
                 elapsed.as_secs_f64(),
                 format_count(record_rate),
                 output::format_size(byte_rate),
-                percentiles.map(|(name, ms)| format!("{name} {ms:.2}")).join(", "),
+                percentiles
+                    .map(|(name, ms)| format!("{name} {ms:.2}"))
+                    .join(", "),
             ))?,
         }
         Ok(())

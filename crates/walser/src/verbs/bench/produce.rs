@@ -65,7 +65,9 @@ pub(super) async fn run(args: &BenchProduceArgs) -> Result<(), Failure> {
     };
     let elapsed = clock.monotonic().saturating_sub(start_time);
     let mut total = Measurements::new()?;
-    results.into_iter().try_for_each(|measurements| total.merge(&measurements?))?;
+    results
+        .into_iter()
+        .try_for_each(|measurements| total.merge(&measurements?))?;
     total.print("record", elapsed, args.connection.output)
 }
 
@@ -87,12 +89,17 @@ async fn send_records(
     for index in 0..total.unwrap_or(u64::MAX) {
         let mut now = clock.monotonic();
         // With a rate, latency counts from when a record was due, so that a stall shows in every record that it delays.
-        let due = args.rate.map_or(now, |rate| start_time + Duration::from_secs(index) / rate);
+        let due = args
+            .rate
+            .map_or(now, |rate| start_time + Duration::from_secs(index) / rate);
         if due > now {
             env::clock::sleep(due - now).await;
             now = due;
         }
-        if args.duration.is_some_and(|duration| now.saturating_sub(start_time) >= duration) {
+        if args
+            .duration
+            .is_some_and(|duration| now.saturating_sub(start_time) >= duration)
+        {
             break;
         }
 

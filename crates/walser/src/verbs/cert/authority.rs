@@ -65,8 +65,10 @@ fn show(authority: &CertificateAuthority, format: OutputFormat) -> Result<(), Fa
 impl CaRotation {
     /// Reads the node's current certificate authority (CA) and the new one from `args.file`. Fails if the node takes its CA from an external location.
     fn load(env: Env, args: &ReplaceAuthorityArgs) -> Result<CaRotation, Failure> {
-        let files::NodeSecurityFiles { security_dir, authority } =
-            files::load_security_files(&env, &args.local)?;
+        let files::NodeSecurityFiles {
+            security_dir,
+            authority,
+        } = files::load_security_files(&env, &args.local)?;
         if let Some(path) = CertificateAuthority::external_location(&env, &security_dir) {
             return Err(Failure::usage(format!(
                 "this node reads its CA from {} (cluster.authority.location); change that instead",
@@ -154,8 +156,10 @@ impl CaRotation {
         }
 
         let options = ClientOptions::default();
-        let local_address =
-            self.env.disk.read(&self.security_dir.address_file(), STORE_BYTES_MAX)?;
+        let local_address = self
+            .env
+            .disk
+            .read(&self.security_dir.address_file(), STORE_BYTES_MAX)?;
         let local_address = String::from_utf8_lossy(&local_address);
         let current_env = self.env_for_authority(&self.current_ca)?;
         let Ok(cluster) = Cluster::connect(&current_env, &local_address, options.clone()).await
@@ -176,7 +180,10 @@ impl CaRotation {
                     continue;
                 }
 
-                if matches!(error, ClientError::Connect { .. } | ClientError::Resolve { .. }) {
+                if matches!(
+                    error,
+                    ClientError::Connect { .. } | ClientError::Resolve { .. }
+                ) {
                     return Err(Failure::failed(format!(
                         "node {} cannot be checked ({error}), so nothing was changed; try again, or add --force",
                         node.id

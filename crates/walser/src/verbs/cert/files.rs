@@ -32,7 +32,10 @@ pub(super) fn load_security_files(
             args.data_dir.display()
         ))
     })?;
-    Ok(NodeSecurityFiles { security_dir, authority })
+    Ok(NodeSecurityFiles {
+        security_dir,
+        authority,
+    })
 }
 
 /// Writes a file that only its owner may read. Fails if the file exists.
@@ -51,7 +54,11 @@ pub(super) fn create_secret(env: &Env, file: &Path, content: &Secret) -> Result<
 
 /// The certificates in a file. `WALSER_PASSWORD` opens a protected one.
 pub(super) fn read_certificates(env: &Env, file: &Path) -> Result<Vec<Certificate>, Failure> {
-    Ok(Certificate::read_all(env, file, &credentials::password_from_env().unwrap_or_default())?)
+    Ok(Certificate::read_all(
+        env,
+        file,
+        &credentials::password_from_env().unwrap_or_default(),
+    )?)
 }
 
 /// Prints a row for each certificate in `file`.

@@ -32,8 +32,13 @@ pub(super) async fn revoke(
     let text = format!("revoked the key {id}\n");
 
     let node = NodeClient::connect(connection).await?;
-    node.call_admin::<()>(CertificateRequest::Revoke { id, subject }).await?;
-    Ok(output::print_json_or_text(connection.output, &result, &text)?)
+    node.call_admin::<()>(CertificateRequest::Revoke { id, subject })
+        .await?;
+    Ok(output::print_json_or_text(
+        connection.output,
+        &result,
+        &text,
+    )?)
 }
 
 /// Prints the revoked certificate keys, each with the subject of its certificate.
@@ -52,13 +57,20 @@ pub(super) async fn list(connection: &ConnectionArgs) -> Result<(), Failure> {
 fn find_key(env: &Env, target: &str) -> Result<CertificateKey, Failure> {
     let id = target.trim().to_ascii_lowercase();
     if id.len() == KEY_ID_DIGITS && id.bytes().all(|digit| digit.is_ascii_hexdigit()) {
-        return Ok(CertificateKey { id, subject: String::new() });
+        return Ok(CertificateKey {
+            id,
+            subject: String::new(),
+        });
     }
 
-    match files::read_certificates(env, Path::new(target))?.into_iter().next() {
-        Some(first) if !first.is_authority => {
-            Ok(CertificateKey { id: first.key_id, subject: first.subject })
-        }
+    match files::read_certificates(env, Path::new(target))?
+        .into_iter()
+        .next()
+    {
+        Some(first) if !first.is_authority => Ok(CertificateKey {
+            id: first.key_id,
+            subject: first.subject,
+        }),
         _ => Err(Failure::usage(format!(
             "{target} begins with the certificate of a CA, which cannot be revoked; replace the cluster's with \
              'walser cert authority', or take another one out of ssl.truststore.location"

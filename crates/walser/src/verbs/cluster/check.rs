@@ -25,7 +25,11 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) async fn run(args: &CheckArgs) -> Result<(), Failure> {
     let deadline = Deadline::after(Duration::from_secs(args.wait));
     let mut shutdown_detector = ShutdownDetector::new();
-    let CheckResult { success_text, problems, other_findings } = loop {
+    let CheckResult {
+        success_text,
+        problems,
+        other_findings,
+    } = loop {
         let result = check_once(args).await;
         let failure_kind = result.as_ref().err().map(|failure| failure.kind);
         if args.stop_hook && failure_kind == Some(FailureKind::NotFound) {
@@ -34,7 +38,11 @@ pub(super) async fn run(args: &CheckArgs) -> Result<(), Failure> {
                 ..CheckResult::default()
             };
         }
-        if args.stop_hook && shutdown_detector.is_cluster_stopping(&args.connection).await {
+        if args.stop_hook
+            && shutdown_detector
+                .is_cluster_stopping(&args.connection)
+                .await
+        {
             break CheckResult {
                 success_text: "no broker answers".to_owned(),
                 ..CheckResult::default()
@@ -62,14 +70,19 @@ pub(super) async fn run(args: &CheckArgs) -> Result<(), Failure> {
             );
         }
     }
-    let (notes, warnings): (Vec<_>, Vec<_>) =
-        other_findings.iter().partition(|finding| finding.severity == Severity::Info);
+    let (notes, warnings): (Vec<_>, Vec<_>) = other_findings
+        .iter()
+        .partition(|finding| finding.severity == Severity::Info);
     let notes = Vec::from_iter(notes.iter().map(ToString::to_string));
     let warnings = Vec::from_iter(warnings.iter().map(ToString::to_string));
     let lines = problems
         .iter()
         .map(|problem| format!("problem: {}\n", output::escape_control_chars(problem)));
-    let text = if problems.is_empty() { format!("{success_text}\n") } else { lines.collect() };
+    let text = if problems.is_empty() {
+        format!("{success_text}\n")
+    } else {
+        lines.collect()
+    };
     output::print_json_or_text(
         args.connection.output,
         &json!({ "ok": problems.is_empty(), "problems": problems, "warnings": warnings, "notes": notes }),
@@ -100,10 +113,13 @@ async fn check_once(args: &CheckArgs) -> Result<CheckResult, Failure> {
         Some(_) => health.is_waiting || !health.has_majority,
         None => !health.has_current_view(),
     }) {
-        let all_findings =
-            findings::from_health(health).into_iter().map(|finding| finding.to_string());
-        let fallback =
-            health.problems.is_empty().then(|| "The node waits for its cluster.".to_owned());
+        let all_findings = findings::from_health(health)
+            .into_iter()
+            .map(|finding| finding.to_string());
+        let fallback = health
+            .problems
+            .is_empty()
+            .then(|| "The node waits for its cluster.".to_owned());
         return Ok(CheckResult {
             problems: all_findings.chain(fallback).collect(),
             ..CheckResult::default()
@@ -114,8 +130,9 @@ async fn check_once(args: &CheckArgs) -> Result<CheckResult, Failure> {
         let request = match node_id {
             None if args.stop_hook => {
                 // Kubernetes expands no variables in the command of a hook.
-                let local_node_id =
-                    std::env::var("WALSER_NODE_ID").ok().and_then(|id| id.parse().ok());
+                let local_node_id = std::env::var("WALSER_NODE_ID")
+                    .ok()
+                    .and_then(|id| id.parse().ok());
                 InsightRequest::ReserveStop(local_node_id)
             }
             Some(_) if args.stop_hook => InsightRequest::CanRestart(node_id),
@@ -143,7 +160,11 @@ async fn check_once(args: &CheckArgs) -> Result<CheckResult, Failure> {
     } else {
         "every partition takes records"
     };
-    Ok(CheckResult { success_text: success_text.to_owned(), problems, other_findings })
+    Ok(CheckResult {
+        success_text: success_text.to_owned(),
+        problems,
+        other_findings,
+    })
 }
 
 /// Asks the node for the number of under-replicated partitions, and returns it as a problem. Returns `None` if all replicas are in sync.

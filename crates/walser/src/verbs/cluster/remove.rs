@@ -24,13 +24,20 @@ pub(super) async fn run(args: &RemoveNodeArgs) -> Result<(), Failure> {
 
     let mut nodes = nodes_to_remove(args).await?;
     if nodes.is_empty() {
-        eprintln!("the cluster has no node with the id {} or a higher one", args.node);
+        eprintln!(
+            "the cluster has no node with the id {} or a higher one",
+            args.node
+        );
     }
 
     // A removed node can join anew while the next one is drained, so the list is read again.
     while !nodes.is_empty() {
         for node in nodes {
-            remove_node(&RemoveNodeArgs { node, ..args.clone() }).await?;
+            remove_node(&RemoveNodeArgs {
+                node,
+                ..args.clone()
+            })
+            .await?;
         }
         env::clock::sleep(REMOVAL_PROPAGATION_DELAY).await;
         nodes = nodes_to_remove(args).await?;
@@ -43,10 +50,16 @@ async fn nodes_to_remove(args: &RemoveNodeArgs) -> Result<Vec<i32>, Failure> {
     let cluster = connect(&args.connection).await?;
     let admin = Admin::new(&cluster);
     let members = admin.describe_nodes().await?.brokers;
-    let mut nodes: Vec<i32> =
-        members.iter().map(|(broker, _)| broker.id).filter(|id| *id >= args.node).collect();
+    let mut nodes: Vec<i32> = members
+        .iter()
+        .map(|(broker, _)| broker.id)
+        .filter(|id| *id >= args.node)
+        .collect();
     if nodes.len() == members.len() {
-        return Err(Failure::usage(format!("no node has a lower id than {}", args.node)));
+        return Err(Failure::usage(format!(
+            "no node has a lower id than {}",
+            args.node
+        )));
     }
 
     nodes.sort_unstable_by_key(|id| std::cmp::Reverse(*id));
@@ -61,10 +74,14 @@ async fn remove_node(args: &RemoveNodeArgs) -> Result<(), Failure> {
     let other_addresses = balance::node_addresses(&admin, Some(node)).await?;
     let nodes = admin.describe_nodes().await?.brokers;
     if nodes.len() == 1 {
-        return Err(Failure::usage(format!("node {node} is the only node of its cluster")));
+        return Err(Failure::usage(format!(
+            "node {node} is the only node of its cluster"
+        )));
     }
 
-    let is_alive = nodes.iter().any(|(broker, is_alive)| broker.id == node && *is_alive);
+    let is_alive = nodes
+        .iter()
+        .any(|(broker, is_alive)| broker.id == node && *is_alive);
     let is_walser = NodeClient::connect(&args.connection).await?.is_walser();
     if is_alive && is_walser && !args.force {
         let is_member = |overview: &broker::BalanceOverview| {
@@ -95,7 +112,9 @@ async fn remove_node(args: &RemoveNodeArgs) -> Result<(), Failure> {
             !is_member(overview) || (has_begun.get() && !is_leaving(overview))
         };
         if is_member(&balance::wait_for_moves(&args.connection, &other_addresses, is_over).await?) {
-            return Err(Failure::failed(format!("somebody has ended the removal of node {node}")));
+            return Err(Failure::failed(format!(
+                "somebody has ended the removal of node {node}"
+            )));
         }
     } else if args.and_higher && !args.force {
         return Err(Failure::failed(format!(
@@ -125,9 +144,12 @@ fn print_outcome(args: &RemoveNodeArgs, state: &str, text: &str) -> Result<(), F
 async fn unregister_now(admin: &Admin, args: &RemoveNodeArgs) -> Result<(), Failure> {
     let topics = admin.list_topics().await?;
     let node = args.node;
-    let partitions = topics
-        .iter()
-        .flat_map(|topic| topic.partitions.iter().map(move |partition| (topic, partition)));
+    let partitions = topics.iter().flat_map(|topic| {
+        topic
+            .partitions
+            .iter()
+            .map(move |partition| (topic, partition))
+    });
 
     // A partition without any in-sync replica counts too: this node's replica may be the last eligible one, or the longest.
     let at_risk: Vec<_> = partitions

@@ -35,13 +35,20 @@ pub(crate) async fn confirm_message_loss(
         Some(broker) if resource.name.is_empty() => &ConfigResource::broker(broker.id),
         _ => resource,
     };
-    let entries =
-        Admin::new(cluster).describe_configs(described_resource, None).await.unwrap_or_default();
+    let entries = Admin::new(cluster)
+        .describe_configs(described_resource, None)
+        .await
+        .unwrap_or_default();
 
     for (key, change) in changes {
-        let Some(entry) = entries.iter().find(|entry| entry.name == *key) else { continue };
-        let new_value =
-            if let ConfigChange::Set(value) = change { Some(value.trim()) } else { None };
+        let Some(entry) = entries.iter().find(|entry| entry.name == *key) else {
+            continue;
+        };
+        let new_value = if let ConfigChange::Set(value) = change {
+            Some(value.trim())
+        } else {
+            None
+        };
         // A change of the MQTT topic mappings can cut topics off from their MQTT subscribers.
         let unmapped_topics = metadata::unmapped_topics(
             key,

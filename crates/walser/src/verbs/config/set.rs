@@ -22,9 +22,10 @@ pub(super) async fn run(args: &SetArgs) -> Result<(), Failure> {
         (Some(topic), ..) => {
             ConfigResource::topic(&*topics::require_topic(&cluster, topic).await?.name)
         }
-        (_, Some(group), _) => {
-            ConfigResource { kind: ConfigResourceKind::Group, name: group.clone() }
-        }
+        (_, Some(group), _) => ConfigResource {
+            kind: ConfigResourceKind::Group,
+            name: group.clone(),
+        },
         (.., Some(id)) if brokers.iter().any(|broker| broker.id == id) => {
             ConfigResource::broker(id)
         }
@@ -33,13 +34,21 @@ pub(super) async fn run(args: &SetArgs) -> Result<(), Failure> {
                 "no broker with the number {id} is running; 'walser cluster status' lists them"
             )));
         }
-        _ => ConfigResource { kind: ConfigResourceKind::Broker, name: String::new() },
+        _ => ConfigResource {
+            kind: ConfigResourceKind::Broker,
+            name: String::new(),
+        },
     };
-    let set = args
-        .settings
+    let set = args.settings.iter().map(|setting| {
+        (
+            setting.key.as_str(),
+            ConfigChange::Set(setting.value.clone()),
+        )
+    });
+    let unset = args
+        .unset
         .iter()
-        .map(|setting| (setting.key.as_str(), ConfigChange::Set(setting.value.clone())));
-    let unset = args.unset.iter().map(|key| (key.as_str(), ConfigChange::Delete));
+        .map(|key| (key.as_str(), ConfigChange::Delete));
     let changes: Vec<_> = set.chain(unset).collect();
 
     let old_entries = admin.describe_configs(&resource, None).await?;
@@ -95,11 +104,17 @@ pub(super) async fn run(args: &SetArgs) -> Result<(), Failure> {
 /// Finds the settings for `--broker` that will not take effect, because the cluster uses one value for all brokers. Returns each with the value that stays in force.
 async fn find_overridden_settings(args: &SetArgs) -> Result<BTreeMap<&str, String>, Failure> {
     let mut overridden = BTreeMap::new();
-    let Some(id) = args.broker else { return Ok(overridden) };
+    let Some(id) = args.broker else {
+        return Ok(overridden);
+    };
     let node = NodeClient::connect(&args.connection).await?;
     for setting in &args.settings {
         let (key, value) = (setting.key.clone(), setting.value.clone());
-        let preview = PreviewNodeSetting { node: NodeId(id), key, value };
+        let preview = PreviewNodeSetting {
+            node: NodeId(id),
+            key,
+            value,
+        };
         // The outer `None` is from a broker that is not Walser, and the inner one means that the change takes effect.
         let effective_value: Option<Option<String>> = node.call_admin_if_walser(preview).await?;
         overridden.extend(

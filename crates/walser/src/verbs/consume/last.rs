@@ -32,14 +32,18 @@ pub(super) async fn read_newest(
         let mut window_size = i64::from(count);
         while partition_records.len() < limit && end > range.start {
             let start = end.plus(-window_size.min(end - range.start));
-            reader.assign([(topic_partition.clone(), start..end)].into()).await?;
+            reader
+                .assign([(topic_partition.clone(), start..end)].into())
+                .await?;
             let window =
                 last_matches(&mut reader, limit - partition_records.len(), grep, decoder).await?;
             partition_records.extend(window.into_iter().rev());
             end = start;
             window_size = window_size.saturating_mul(4);
         }
-        newest = merge_newest_first(newest, partition_records).take(limit).collect();
+        newest = merge_newest_first(newest, partition_records)
+            .take(limit)
+            .collect();
     }
 
     newest.reverse();
@@ -73,7 +77,10 @@ async fn last_matches(
 /// Copies the bytes of a record, which would otherwise keep a whole fetch response in memory.
 fn detach_from_response(mut record: ConsumedRecord) -> ConsumedRecord {
     let headers = record.headers.iter_mut().map(|header| &mut header.value);
-    for bytes in headers.chain([&mut record.key, &mut record.value]).flatten() {
+    for bytes in headers
+        .chain([&mut record.key, &mut record.value])
+        .flatten()
+    {
         *bytes = Bytes::copy_from_slice(bytes);
     }
     record
@@ -87,7 +94,11 @@ fn merge_newest_first(
     let mut left = left.into_iter().peekable();
     let mut right = right.into_iter().peekable();
     std::iter::from_fn(move || {
-        left.next_if(|record| right.peek().is_none_or(|other| record.timestamp > other.timestamp))
-            .or_else(|| right.next())
+        left.next_if(|record| {
+            right
+                .peek()
+                .is_none_or(|other| record.timestamp > other.timestamp)
+        })
+        .or_else(|| right.next())
     })
 }

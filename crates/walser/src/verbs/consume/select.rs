@@ -48,7 +48,9 @@ async fn topics_matching(
     pattern: &str,
 ) -> Result<Vec<Arc<Topic>>, Failure> {
     let anchored = Regex::new(&format!("^(?:{pattern})$")).map_err(|error| {
-        Failure::usage(format!("'{user_text}' is not a regular expression: {error}"))
+        Failure::usage(format!(
+            "'{user_text}' is not a regular expression: {error}"
+        ))
     })?;
     let mut topics = cluster.topics().await?;
     topics.retain(|topic| !topic.is_internal && anchored.is_match(&topic.name));
@@ -67,11 +69,18 @@ pub(in crate::verbs) fn select_partitions(
     partition_index: Option<i32>,
 ) -> Result<Vec<TopicPartition>, Failure> {
     if let Some(partition) = partition_index
-        && let Some(topic) = topics.iter().find(|topic| topic.partition(partition).is_none())
+        && let Some(topic) = topics
+            .iter()
+            .find(|topic| topic.partition(partition).is_none())
     {
         let count = topic.partitions.len();
         let topic = topic.name.to_string();
-        return Err(ClientError::UnknownPartition { topic, partition, count }.into());
+        return Err(ClientError::UnknownPartition {
+            topic,
+            partition,
+            count,
+        }
+        .into());
     }
     let all_partitions = topics.iter().flat_map(|topic| topic_partitions(topic));
     Ok(all_partitions
@@ -92,7 +101,11 @@ pub(in crate::verbs) fn matches_grep(grep: Option<&Regex>, record: &ConsumedReco
         matches_bytes(bytes)
             || forms::json::unescape(bytes).is_some_and(|unescaped| matches_bytes(&unescaped))
     };
-    record.key.iter().chain(&record.value).any(|bytes| matches_field(bytes))
+    record
+        .key
+        .iter()
+        .chain(&record.value)
+        .any(|bytes| matches_field(bytes))
         || record.headers.iter().any(|RecordHeader { name, value }| {
             matches_field(&[name.as_bytes(), b"=", value.as_deref().unwrap_or_default()].concat())
         })

@@ -49,7 +49,9 @@ impl Serialize for RecordDocument {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let RecordDocument(fields, DecodedRecord { key, value }) = self;
         let mut object = serializer.serialize_map(None)?;
-        fields.iter().try_for_each(|(name, value)| object.serialize_entry(name, value))?;
+        fields
+            .iter()
+            .try_for_each(|(name, value)| object.serialize_entry(name, value))?;
         for (prefix, field) in [("key", key), ("value", value)] {
             if let Some(DecodedField { schema_id, json }) = field {
                 object.serialize_entry(&format!("{prefix}_schema_id"), schema_id)?;

@@ -40,11 +40,19 @@ impl<'a> SettleBatch<'a> {
             SettleAction::Discard => DeadLetterAction::Discard,
         };
         let (pending, redriven, counts) = Default::default();
-        SettleBatch { node, args, action, pending, redriven, counts }
+        SettleBatch {
+            node,
+            args,
+            action,
+            pending,
+            redriven,
+            counts,
+        }
     }
 
     pub fn add(&mut self, dead_letter: &DeadLetter) {
-        self.pending.insert(dead_letter.id(), dead_letter.source_position());
+        self.pending
+            .insert(dead_letter.id(), dead_letter.source_position());
     }
 
     pub fn pending_count(&self) -> u64 {
@@ -70,8 +78,12 @@ impl<'a> SettleBatch<'a> {
             includes_settled: self.args.letters.include_settled,
             rate: self.args.rate,
         };
-        let SettledDeadLetters { counts, sent, rest: unfinished, failure } =
-            self.node.call_admin(request).await?;
+        let SettledDeadLetters {
+            counts,
+            sent,
+            rest: unfinished,
+            failure,
+        } = self.node.call_admin(request).await?;
 
         self.counts.add(counts);
         // Bounds the memory, at the price of sending such a record again.

@@ -28,11 +28,16 @@ impl<'a> DeadLetterReader<'a> {
         target: &TopicSelector,
         filters: &'a DeadLetterFilterArgs,
     ) -> Result<DeadLetterReader<'a>, Failure> {
-        let topic = require_topic(cluster, &target.topic).await?.name.to_string();
+        let topic = require_topic(cluster, &target.topic)
+            .await?
+            .name
+            .to_string();
         // `Some` keeps each partition's whole offset range.
         let mut unfiltered =
             dead_letters::DeadLetterReader::open(cluster, &topic, target.partition, Some).await?;
-        let consumed = node.call_admin_if_walser(ConsumedLetters(topic.clone())).await?;
+        let consumed = node
+            .call_admin_if_walser(ConsumedLetters(topic.clone()))
+            .await?;
         unfiltered.mark_consumed(consumed.unwrap_or_default());
         Ok(DeadLetterReader {
             unfiltered,
@@ -75,15 +80,24 @@ fn passes_filters(dead_letter: &DeadLetter, filters: &DeadLetterFilterArgs, now_
 
     let is_source = |source: &TopicSelector| {
         *source.topic == *dead_letter.source.topic
-            && source.partition.is_none_or(|id| id == dead_letter.source.partition)
+            && source
+                .partition
+                .is_none_or(|id| id == dead_letter.source.partition)
     };
     let reason = dead_letter.reason.as_deref().unwrap_or_default();
     (filters.include_settled || !dead_letter.is_settled)
         && (filters.group.is_none() || filters.group == dead_letter.group)
         && filters.source.as_ref().is_none_or(is_source)
-        && filters.reason.as_ref().is_none_or(|text| reason.contains(text))
-        && filters.from.is_none_or(|position| compare_to(position).is_ge())
-        && filters.until.is_none_or(|position| compare_to(position).is_le())
+        && filters
+            .reason
+            .as_ref()
+            .is_none_or(|text| reason.contains(text))
+        && filters
+            .from
+            .is_none_or(|position| compare_to(position).is_ge())
+        && filters
+            .until
+            .is_none_or(|position| compare_to(position).is_le())
 }
 
 impl From<dead_letters::Error> for Failure {

@@ -41,23 +41,38 @@ struct SettleRun<'a> {
 /// Redrives or discards the selected dead letters, and prints the totals even after a failure. A Walser broker does the work itself. For another broker, and for a dry run, this command does it.
 pub(super) async fn run(args: &SettleArgs, action: SettleAction<'_>) -> Result<(), Failure> {
     let cluster = connect(&args.connection).await?;
-    if let SettleAction::Redrive { target_topic: Some(topic) } = action {
+    if let SettleAction::Redrive {
+        target_topic: Some(topic),
+    } = action
+    {
         require_topic(&cluster, topic).await?;
     }
     let node = NodeClient::connect(&args.connection).await?;
     let dead_letters = DeadLetterReader::open(&cluster, &node, &args.target, &args.letters).await?;
     let (signals, next_progress) = (StopSignals::listen()?, Deadline::after(SAVE_INTERVAL));
-    let mut run = SettleRun { args, action, dead_letters, signals, next_progress };
+    let mut run = SettleRun {
+        args,
+        action,
+        dead_letters,
+        signals,
+        next_progress,
+    };
 
     let results = if node.is_walser() && !args.dry_run {
         let mut batch = SettleBatch::new(&node, args, action);
-        vec![run.settle_on_broker(&mut batch).await, run.print_totals(batch.counts)]
+        vec![
+            run.settle_on_broker(&mut batch).await,
+            run.print_totals(batch.counts),
+        ]
     } else {
         let policy = stamp_policy(&node, &args.connection.credentials).await?;
         let mut settlement = SettlementRun::begin(&cluster, action, policy, args.dry_run).await?;
         vec![
             run.settle_locally(&cluster, &mut settlement).await,
-            settlement.commit(&mut run.dead_letters.unfiltered).await.map_err(Failure::from),
+            settlement
+                .commit(&mut run.dead_letters.unfiltered)
+                .await
+                .map_err(Failure::from),
             run.print_totals(settlement.counts),
         ]
     };
@@ -69,10 +84,22 @@ async fn stamp_policy(
     node: &NodeClient,
     credentials: &Credentials,
 ) -> Result<StampPolicy, Failure> {
-    let Credentials { user, cert, command_config, .. } = credentials;
+    let Credentials {
+        user,
+        cert,
+        command_config,
+        ..
+    } = credentials;
     let has_credentials = user.is_some() || cert.is_some() || command_config.is_some();
-    let assumed = if has_credentials { StampPolicy::Required } else { StampPolicy::Optional };
-    Ok(node.call_admin_if_walser(GetStampPolicy).await?.unwrap_or(assumed))
+    let assumed = if has_credentials {
+        StampPolicy::Required
+    } else {
+        StampPolicy::Optional
+    };
+    Ok(node
+        .call_admin_if_walser(GetStampPolicy)
+        .await?
+        .unwrap_or(assumed))
 }
 
 impl SettleRun<'_> {
@@ -147,12 +174,20 @@ impl SettleRun<'_> {
     fn summary(&self, SettlementCounts { settled, .. }: SettlementCounts) -> String {
         let noun = if settled == 1 { "letter" } else { "letters" };
         let would = if self.args.dry_run { "would be " } else { "" };
-        format!("{} {noun} {would}{}", format_count(settled), self.action.outcome())
+        format!(
+            "{} {noun} {would}{}",
+            format_count(settled),
+            self.action.outcome()
+        )
     }
 
     /// Prints how many dead letters were redriven or discarded. Fails if some stay open: their original record is deleted, or they lack the stamp which proves that the broker has written them.
     fn print_totals(&self, counts: SettlementCounts) -> Result<(), Failure> {
-        let SettlementCounts { settled, skipped, unstamped } = counts;
+        let SettlementCounts {
+            settled,
+            skipped,
+            unstamped,
+        } = counts;
         match self.args.connection.output {
             OutputFormat::Table => output::print(&(self.summary(counts) + "\n"))?,
             OutputFormat::Json => output::print_json(&json!({
@@ -179,7 +214,11 @@ impl SettleRun<'_> {
             )
         });
         Failure::combine(
-            deleted_message.into_iter().chain(unstamped_message).map(Failure::failed).collect(),
+            deleted_message
+                .into_iter()
+                .chain(unstamped_message)
+                .map(Failure::failed)
+                .collect(),
         )
     }
 }

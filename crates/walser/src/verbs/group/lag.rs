@@ -64,7 +64,10 @@ pub(super) async fn run(args: &LagArgs) -> Result<(), Failure> {
     let cluster = connect(&args.connection).await?;
     let admin = Admin::new(&cluster);
     let mut groups = admin.list_groups().await?;
-    if let Some(name) = args.names.iter().find(|name| groups.iter().all(|group| group.id != **name))
+    if let Some(name) = args
+        .names
+        .iter()
+        .find(|name| groups.iter().all(|group| group.id != **name))
     {
         return Err(explain_unknown_group(name, Failure::not_found(name)));
     }
@@ -76,8 +79,10 @@ pub(super) async fn run(args: &LagArgs) -> Result<(), Failure> {
         all_progress.retain(|progress| progress.topic == topic.name);
     }
 
-    let topic_partitions: BTreeSet<_> =
-        all_progress.iter().flat_map(|progress| progress.offsets.keys()).collect();
+    let topic_partitions: BTreeSet<_> = all_progress
+        .iter()
+        .flat_map(|progress| progress.offsets.keys())
+        .collect();
     let log_offsets = LogOffsets::fetch(&admin, topic_partitions.into_iter().cloned()).await;
     all_progress.sort_by_cached_key(|progress| progress.lag(&log_offsets).map(Reverse));
     let mut rows = Rows::new(&["group", "state", "topic", "partitions", "lag"]);
@@ -95,10 +100,21 @@ pub(super) async fn run(args: &LagArgs) -> Result<(), Failure> {
 
     // A group without offsets still gets a row.
     if args.topic.is_none() {
-        let listed_groups: BTreeSet<_> =
-            all_progress.iter().map(|progress| &progress.group.id).collect();
-        for group in groups.iter().filter(|group| !listed_groups.contains(&group.id)) {
-            rows.push([json!(group.id), json!(group.state), json!(null), json!(0), json!(null)]);
+        let listed_groups: BTreeSet<_> = all_progress
+            .iter()
+            .map(|progress| &progress.group.id)
+            .collect();
+        for group in groups
+            .iter()
+            .filter(|group| !listed_groups.contains(&group.id))
+        {
+            rows.push([
+                json!(group.id),
+                json!(group.state),
+                json!(null),
+                json!(0),
+                json!(null),
+            ]);
         }
     }
 
@@ -117,12 +133,17 @@ pub(in crate::verbs) async fn fetch_progress(
 ) -> Result<Vec<TopicProgress>, Failure> {
     let mut all_progress = Vec::new();
     for chunk in groups.chunks(CONCURRENT_GROUPS) {
-        let requests: JoinSet<_> =
-            chunk.iter().map(|group| fetch_group_progress(admin.clone(), group.clone())).collect();
+        let requests: JoinSet<_> = chunk
+            .iter()
+            .map(|group| fetch_group_progress(admin.clone(), group.clone()))
+            .collect();
         for result in requests.join_all().await {
             match result {
                 // The group was deleted meanwhile, or the user may only list it.
-                Err(Failure { kind: FailureKind::NotFound | FailureKind::Denied, .. }) => {}
+                Err(Failure {
+                    kind: FailureKind::NotFound | FailureKind::Denied,
+                    ..
+                }) => {}
                 result => all_progress.extend(result?),
             }
         }
@@ -130,7 +151,9 @@ pub(in crate::verbs) async fn fetch_progress(
 
     refine_lags(
         connection,
-        all_progress.iter_mut().map(|progress: &mut TopicProgress| &mut progress.offsets),
+        all_progress
+            .iter_mut()
+            .map(|progress: &mut TopicProgress| &mut progress.offsets),
     )
     .await;
     all_progress.sort_by(|a, b| a.group.id.cmp(&b.group.id));
@@ -142,8 +165,15 @@ async fn fetch_group_progress(
     admin: Admin,
     group: GroupListing,
 ) -> Result<Vec<TopicProgress>, Failure> {
-    let is_share_group = group.kind.as_ref().is_some_and(|kind| kind.eq_ignore_ascii_case("share"));
-    let kind = if is_share_group { GroupKind::Share } else { GroupKind::Classic };
+    let is_share_group = group
+        .kind
+        .as_ref()
+        .is_some_and(|kind| kind.eq_ignore_ascii_case("share"));
+    let kind = if is_share_group {
+        GroupKind::Share
+    } else {
+        GroupKind::Classic
+    };
     let mut by_topic = BTreeMap::<_, GroupPositions>::new();
     for (topic_partition, position) in fetch_group_offsets(&admin, &group.id, kind).await? {
         by_topic
@@ -151,7 +181,11 @@ async fn fetch_group_progress(
             .or_default()
             .insert(topic_partition, position);
     }
-    let to_progress = |(topic, offsets)| TopicProgress { group: group.clone(), topic, offsets };
+    let to_progress = |(topic, offsets)| TopicProgress {
+        group: group.clone(),
+        topic,
+        offsets,
+    };
     Ok(by_topic.into_iter().map(to_progress).collect())
 }
 
@@ -181,10 +215,14 @@ async fn list_available_offsets(
     topic_partitions: impl Iterator<Item = TopicPartition>,
     spec: OffsetSpec,
 ) -> PartitionValues {
-    let queries: Vec<_> = topic_partitions.map(|topic_partition| (topic_partition, spec)).collect();
+    let queries: Vec<_> = topic_partitions
+        .map(|topic_partition| (topic_partition, spec))
+        .collect();
     let mut offsets = PartitionValues::new();
     for chunk in queries.chunks(PARTITIONS_PER_REQUEST) {
-        let results = admin.try_list_offsets(Isolation::ReadUncommitted, chunk).await;
+        let results = admin
+            .try_list_offsets(Isolation::ReadUncommitted, chunk)
+            .await;
         offsets.extend(
             results
                 .into_iter()

@@ -35,7 +35,10 @@ pub(super) async fn fetch_group_offsets(
             .map(|share| {
                 (
                     share.topic_partition,
-                    GroupPosition { offset: share.start_offset.0, lag: share.lag },
+                    GroupPosition {
+                        offset: share.start_offset.0,
+                        lag: share.lag,
+                    },
                 )
             })
             .collect());
@@ -43,7 +46,13 @@ pub(super) async fn fetch_group_offsets(
     let offsets = admin.group_offsets(name, None).await?.into_iter();
     Ok(offsets
         .map(|committed| {
-            (committed.topic_partition, GroupPosition { offset: committed.offset.0, lag: None })
+            (
+                committed.topic_partition,
+                GroupPosition {
+                    offset: committed.offset.0,
+                    lag: None,
+                },
+            )
         })
         .collect())
 }
@@ -64,13 +73,21 @@ pub(super) async fn refine_lags<'a>(
     groups: impl Iterator<Item = &'a mut GroupPositions>,
 ) {
     let mut positions = Vec::from_iter(groups.flatten());
-    let Ok(node) = NodeClient::connect(connection).await else { return };
+    let Ok(node) = NodeClient::connect(connection).await else {
+        return;
+    };
     for chunk in positions.chunks_mut(POSITIONS_PER_REQUEST) {
         let offsets = chunk.iter().map(|(topic_partition, position)| {
-            (topic_partition.topic.to_string(), topic_partition.partition, position.offset)
+            (
+                topic_partition.topic.to_string(),
+                topic_partition.partition,
+                position.offset,
+            )
         });
         // Without a response, the lags stay those of the offsets.
-        let counts = node.call_admin_if_walser(InsightRequest::Lags(offsets.collect())).await;
+        let counts = node
+            .call_admin_if_walser(InsightRequest::Lags(offsets.collect()))
+            .await;
         let counts: Vec<Option<i64>> = counts.ok().flatten().unwrap_or_default();
         for ((_, position), count) in chunk.iter_mut().zip(counts) {
             position.lag = position.lag.into_iter().chain(count).min();

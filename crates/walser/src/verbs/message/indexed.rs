@@ -43,8 +43,11 @@ pub(super) async fn search_index(
     let query = SearchQuery::for_all_time(term, limit.max(PAGE_RECORDS_MIN));
     let mut hits = Vec::new();
     let mut hits_per_partition = BTreeMap::<i32, usize>::new();
-    let mut record_budget = PAGED_RECORDS_MAX
-        .saturating_add(limit.max(PAGE_RECORDS_MIN).saturating_mul(remaining_ranges.len()));
+    let mut record_budget = PAGED_RECORDS_MAX.saturating_add(
+        limit
+            .max(PAGE_RECORDS_MIN)
+            .saturating_mul(remaining_ranges.len()),
+    );
 
     while !remaining_ranges.is_empty() {
         let request = FindRequest {
@@ -52,10 +55,16 @@ pub(super) async fn search_index(
             sought: query.clone(),
             stretches: remaining_ranges,
         };
-        let page = node.call_admin::<Option<SearchPage>>(request).await.ok()??;
+        let page = node
+            .call_admin::<Option<SearchPage>>(request)
+            .await
+            .ok()??;
         record_budget = record_budget.checked_sub(page.messages.len())?;
-        for record in
-            page.messages.iter().map(|stored| to_consumed_record(topic, stored)).filter(&is_match)
+        for record in page
+            .messages
+            .iter()
+            .map(|stored| to_consumed_record(topic, stored))
+            .filter(&is_match)
         {
             *hits_per_partition.entry(record.partition).or_default() += 1;
             hits.push(record);
@@ -66,7 +75,9 @@ pub(super) async fn search_index(
         remaining_ranges = page.rest;
         // A partition's later records cannot be among the oldest once it has given enough.
         remaining_ranges.retain(|range| {
-            hits_per_partition.get(&range.partition).is_none_or(|count| *count < limit)
+            hits_per_partition
+                .get(&range.partition)
+                .is_none_or(|count| *count < limit)
         });
     }
     Some(hits)

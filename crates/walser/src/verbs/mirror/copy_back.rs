@@ -43,8 +43,11 @@ struct CopyPlan {
 #[env::boxed(?Send)]
 pub(super) async fn run(args: &CopyBackArgs) -> Result<(), Failure> {
     let connection = &args.mirror.connection;
-    let promotion: Promotion =
-        call_mirror_api(connection, MirrorRequest::Promotion(args.mirror.name.clone())).await?;
+    let promotion: Promotion = call_mirror_api(
+        connection,
+        MirrorRequest::Promotion(args.mirror.name.clone()),
+    )
+    .await?;
     let progress_group = format!("{COPY_BACK_GROUP}{}", args.mirror.name);
     let mut clusters = ClusterPair::open(
         connect(connection).await?,
@@ -56,15 +59,26 @@ pub(super) async fn run(args: &CopyBackArgs) -> Result<(), Failure> {
     clusters.ensure_same_history().await?;
     let mut notes = clusters.describe_uncopied(&promotion).await?;
 
-    let CopyPlan { missing, groups, notes: plan_notes, .. } =
-        CopyPlan::compute(&mut clusters, args).await?;
+    let CopyPlan {
+        missing,
+        groups,
+        notes: plan_notes,
+        ..
+    } = CopyPlan::compute(&mut clusters, args).await?;
     notes.extend(plan_notes);
     let mut plan_text = format_plan(&missing);
     plan_text += &join_lines(
-        groups.iter().map(|group| format!("the group {} takes its progress along", group.id)),
+        groups
+            .iter()
+            .map(|group| format!("the group {} takes its progress along", group.id)),
     );
     let group_notes = groups::planned_notes(&groups, &missing, &clusters.offset_maps);
-    plan_text += &join_lines(notes.iter().chain(&group_notes).map(|note| format!("note: {note}")));
+    plan_text += &join_lines(
+        notes
+            .iter()
+            .chain(&group_notes)
+            .map(|note| format!("note: {note}")),
+    );
     if args.consent.dry_run {
         notes.extend(group_notes);
         let offsets: i64 = missing.values().map(|range| range.end - range.start).sum();
@@ -79,9 +93,12 @@ pub(super) async fn run(args: &CopyBackArgs) -> Result<(), Failure> {
     confirm_change(&args.consent, "Write these to the former source?")?;
 
     let env = clusters.local.env().clone();
-    let result =
-        lease::with_lease(&env, &args.mirror, Box::pin(execute_plan(&mut clusters, args, notes)))
-            .await;
+    let result = lease::with_lease(
+        &env,
+        &args.mirror,
+        Box::pin(execute_plan(&mut clusters, args, notes)),
+    )
+    .await;
     result.map_err(|mut failure| {
         failure
             .messages
@@ -117,23 +134,37 @@ impl CopyPlan {
             eprint!("{}", join_lines(blockers.into_iter()));
             return Err(Failure::failed("consumers still run; nothing was changed"));
         }
-        Ok(CopyPlan { local_ranges, missing, groups, notes })
+        Ok(CopyPlan {
+            local_ranges,
+            missing,
+            groups,
+            notes,
+        })
     }
 }
 
 /// Connects to the target of the copy, which is the mirror's former source cluster, with `--target-server` and `--target-config`.
 async fn connect_to_target(args: &CopyBackArgs) -> Result<Cluster, Failure> {
-    let credentials =
-        Credentials { command_config: args.target_config.clone(), ..Credentials::default() };
+    let credentials = Credentials {
+        command_config: args.target_config.clone(),
+        ..Credentials::default()
+    };
     let file = credentials::read_command_config(&credentials)?;
-    let bootstrap_server = args.target_server.as_deref().or(file.get("bootstrap.servers"));
+    let bootstrap_server = args
+        .target_server
+        .as_deref()
+        .or(file.get("bootstrap.servers"));
     let bootstrap_server = bootstrap_server
         .ok_or_else(|| {
             Failure::usage("--target-config lacks bootstrap.servers; give --target-server")
         })?
         .to_owned();
-    connect(&ConnectionArgs { bootstrap_server, credentials, ..args.mirror.connection.clone() })
-        .await
+    connect(&ConnectionArgs {
+        bootstrap_server,
+        credentials,
+        ..args.mirror.connection.clone()
+    })
+    .await
 }
 
 /// Formats a table with the number of offsets to copy for each topic.
@@ -157,7 +188,12 @@ async fn execute_plan(
     planned_notes: Vec<String>,
 ) -> Result<(), Failure> {
     // A person may have taken long to agree, and another run may have copied meanwhile.
-    let CopyPlan { local_ranges, missing, groups, .. } = CopyPlan::compute(clusters, args).await?;
+    let CopyPlan {
+        local_ranges,
+        missing,
+        groups,
+        ..
+    } = CopyPlan::compute(clusters, args).await?;
     let mut producer =
         CopyProducer::open(&clusters.target, &local_ranges, args.compression).await?;
     let mut copied = copy_records(clusters, &mut producer, missing).await?;
@@ -166,7 +202,9 @@ async fn execute_plan(
     // No local partition may have grown meanwhile. Otherwise a group could be ahead of the copy, and a key could wrongly seem deleted.
     let current_ranges = clusters.local_ranges(Isolation::ReadUncommitted).await?;
     let grown_partition = current_ranges.iter().find(|(topic_partition, range)| {
-        local_ranges.get(*topic_partition).is_none_or(|range_before| range_before.end < range.end)
+        local_ranges
+            .get(*topic_partition)
+            .is_none_or(|range_before| range_before.end < range.end)
     });
     if grown_partition.is_none() {
         copied += tombstones.len() as u64;
@@ -185,7 +223,10 @@ async fn execute_plan(
     let mut notes = Vec::new();
     let mut failures = Vec::new();
     for group in &groups {
-        match group.commit_at_target(&clusters.local, &target, &clusters.offset_maps).await {
+        match group
+            .commit_at_target(&clusters.local, &target, &clusters.offset_maps)
+            .await
+        {
             Ok(group_notes) => notes.extend(group_notes),
             Err(error) => {
                 failures.push(format!("the group {} is not copied: {error}", group.id));
@@ -194,9 +235,10 @@ async fn execute_plan(
     }
 
     let groups_copied = groups.len() - failures.len();
-    let text =
-        format!("records copied: {}; groups copied: {groups_copied}\n", format_count(copied))
-            + &join_lines(notes.iter().map(|note| format!("note: {note}")));
+    let text = format!(
+        "records copied: {}; groups copied: {groups_copied}\n",
+        format_count(copied)
+    ) + &join_lines(notes.iter().map(|note| format!("note: {note}")));
     let all_notes = [planned_notes, notes].concat();
     let value = json!({ "records": copied, "groups": groups_copied, "notes": all_notes });
     output::print_json_or_text(args.mirror.connection.output, &value, &text)?;

@@ -24,12 +24,17 @@ const UNKNOWN_RISKS: &str = "topics and partitions that the mirror has not seen 
 
 /// Formats a line for each partition that can lose something if the mirror is promoted by force, without waiting for the source cluster.
 fn format_risks(status: &Status) -> String {
-    let unpromoted = status.partitions.iter().filter(|partition| partition.state != "promoted");
+    let unpromoted = status
+        .partitions
+        .iter()
+        .filter(|partition| partition.state != "promoted");
     join_lines(unpromoted.filter_map(|partition| {
         // For this long, the source may have got records that the mirror has not seen. Zero seconds are no risk only while the
         // partition is still copying.
         let is_copying = partition.state == "copying";
-        let seconds_behind = partition.lag_seconds.filter(|seconds| *seconds > 0 || !is_copying);
+        let seconds_behind = partition
+            .lag_seconds
+            .filter(|seconds| *seconds > 0 || !is_copying);
 
         let parts = [
             partition
@@ -40,7 +45,9 @@ fn format_risks(status: &Status) -> String {
                 .map(|seconds| format!("may lack what the source has got in the last {seconds} s")),
             (partition.lag.is_none() && seconds_behind.is_none())
                 .then(|| "may lack any number of records".to_owned()),
-            partition.may_lack_deletions.then(|| "may lack deletions".to_owned()),
+            partition
+                .may_lack_deletions
+                .then(|| "may lack deletions".to_owned()),
             partition.open_transaction.then(|| {
                 "aborts its open transactions, which may be committed in other partitions"
                     .to_owned()
@@ -57,39 +64,62 @@ fn pending_reasons(status: &Status) -> impl Iterator<Item = String> {
     let unfinished = status.partitions.iter().filter(|partition| {
         partition.reason.is_some() || !["sealed", "promoted"].contains(&&*partition.state)
     });
-    status.problems.iter().cloned().chain(unfinished.map(|partition| {
-        match (&partition.reason, partition.lag) {
-            (Some(reason), _) => format!("{}: {reason}", partition_name(partition)),
-            (None, Some(lag @ 1..)) => format!("{} lacks {lag} offsets", partition_name(partition)),
-            _ if partition.may_lack_deletions => {
-                format!("{} still checks that it lacks no deletion", partition_name(partition))
-            }
-            _ if partition.open_transaction => {
-                format!("{} has an open transaction", partition_name(partition))
-            }
-            _ => {
-                format!("{} waits until the source gets no more records", partition_name(partition))
-            }
-        }
-    }))
+    status
+        .problems
+        .iter()
+        .cloned()
+        .chain(
+            unfinished.map(|partition| match (&partition.reason, partition.lag) {
+                (Some(reason), _) => format!("{}: {reason}", partition_name(partition)),
+                (None, Some(lag @ 1..)) => {
+                    format!("{} lacks {lag} offsets", partition_name(partition))
+                }
+                _ if partition.may_lack_deletions => {
+                    format!(
+                        "{} still checks that it lacks no deletion",
+                        partition_name(partition)
+                    )
+                }
+                _ if partition.open_transaction => {
+                    format!("{} has an open transaction", partition_name(partition))
+                }
+                _ => {
+                    format!(
+                        "{} waits until the source gets no more records",
+                        partition_name(partition)
+                    )
+                }
+            }),
+        )
 }
 
 /// Fetches the checklist of what a mirror's promotion would leave behind at the source. If the user is no super user, the list only says so.
 async fn fetch_checklist(mirror: &MirrorArgs) -> Result<Vec<Check>, Failure> {
     let node = Box::pin(NodeClient::connect(&mirror.connection)).await?;
-    let reason = match node.call_admin(MirrorRequest::Checklist(mirror.name.clone())).await {
+    let reason = match node
+        .call_admin(MirrorRequest::Checklist(mirror.name.clone()))
+        .await
+    {
         Ok(checks) => return Ok(checks),
         Err(failure) if failure.kind == FailureKind::Denied => "only a super user gets it",
         Err(failure) => return Err(failure),
     };
     let text = format!("there is no checklist, because {reason}");
-    Ok(vec![Check { kind: "unknown".to_owned(), is_warning: false, text }])
+    Ok(vec![Check {
+        kind: "unknown".to_owned(),
+        is_warning: false,
+        text,
+    }])
 }
 
 /// Formats a promotion's checklist. Each kind of check is shortened on its own, so that a long one hides no other.
 fn format_checklist(checks: &[Check]) -> String {
     let format_check = |check: &Check| {
-        format!("{}: {}", if check.is_warning { "warning" } else { "note" }, check.text)
+        format!(
+            "{}: {}",
+            if check.is_warning { "warning" } else { "note" },
+            check.text
+        )
     };
     checks
         .chunk_by(|one, other| one.kind == other.kind)
@@ -110,10 +140,15 @@ pub(super) async fn run(args: &PromoteArgs) -> Result<(), Failure> {
 
     if args.consent.dry_run {
         if !args.force
-            && initial_status.partitions.iter().any(|partition| partition.state == "stopped")
+            && initial_status
+                .partitions
+                .iter()
+                .any(|partition| partition.state == "stopped")
         {
             eprint!("{plan_text}");
-            return Err(Failure::failed("partitions have stopped, so only --force would promote"));
+            return Err(Failure::failed(
+                "partitions have stopped, so only --force would promote",
+            ));
         }
 
         let mut value = json!(initial_status);
@@ -127,7 +162,10 @@ pub(super) async fn run(args: &PromoteArgs) -> Result<(), Failure> {
 
     if args.force && initial_status.stage != MirrorStage::Promoted {
         eprint!("{plan_text}");
-        confirm_change(&args.consent, "Give up what the source has beyond the copy?")?;
+        confirm_change(
+            &args.consent,
+            "Give up what the source has beyond the copy?",
+        )?;
     } else {
         eprint!("{}", format_checklist(&checks));
         if initial_status.stage != MirrorStage::Promoted
@@ -157,7 +195,11 @@ async fn wait_for_promotion(args: &PromoteArgs, initial_stage: MirrorStage) -> R
         let pending_text = match fetch_status(mirror).await {
             Ok(current) if current.stage == MirrorStage::Promoted => {
                 let count = current.partitions.len();
-                let noun_and_verb = if count == 1 { "partition takes" } else { "partitions take" };
+                let noun_and_verb = if count == 1 {
+                    "partition takes"
+                } else {
+                    "partitions take"
+                };
                 let text = format!(
                     "promoted the mirror {}; its {count} {noun_and_verb} writes\n",
                     current.name

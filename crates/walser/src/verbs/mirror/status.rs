@@ -18,8 +18,10 @@ pub(super) async fn call_mirror_api<T: DeserializeOwned>(
     connection: &ConnectionArgs,
     request: MirrorRequest,
 ) -> Result<T, Failure> {
-    let response =
-        Box::pin(NodeClient::connect(connection)).await?.call_admin_if_walser(request).await?;
+    let response = Box::pin(NodeClient::connect(connection))
+        .await?
+        .call_admin_if_walser(request)
+        .await?;
     response.ok_or_else(|| {
         Failure::failed(
             "this broker has no mirrors; -b names the Walser cluster that gets the copy",
@@ -28,10 +30,14 @@ pub(super) async fn call_mirror_api<T: DeserializeOwned>(
 }
 
 pub(super) async fn fetch_status(mirror: &MirrorArgs) -> Result<Status, Failure> {
-    let mut statuses: Vec<Status> =
-        call_mirror_api(&mirror.connection, MirrorRequest::Status(Some(mirror.name.clone())))
-            .await?;
-    statuses.pop().ok_or_else(|| Failure::not_found("the mirror was deleted"))
+    let mut statuses: Vec<Status> = call_mirror_api(
+        &mirror.connection,
+        MirrorRequest::Status(Some(mirror.name.clone())),
+    )
+    .await?;
+    statuses
+        .pop()
+        .ok_or_else(|| Failure::not_found("the mirror was deleted"))
 }
 
 /// What one row of a mirror's status table covers.
@@ -49,8 +55,9 @@ pub(super) fn format_status(status: &Status, detail: Detail) -> String {
     } else {
         &["topic", "partitions", "state", "lag", "lag_seconds"]
     });
-    for row_partitions in
-        status.partitions.chunk_by(|one, other| !is_per_partition && one.topic == other.topic)
+    for row_partitions in status
+        .partitions
+        .chunk_by(|one, other| !is_per_partition && one.topic == other.topic)
     {
         let mut states = Vec::from_iter(row_partitions.iter().map(|partition| &*partition.state));
         states.sort_unstable();
@@ -63,8 +70,18 @@ pub(super) fn format_status(status: &Status, detail: Detail) -> String {
                 json!(row_partitions.len())
             },
             json!(states.join(", ")),
-            json!(row_partitions.iter().map(|partition| partition.lag).sum::<Option<i64>>()),
-            json!(row_partitions.iter().filter_map(|partition| partition.lag_seconds).max()),
+            json!(
+                row_partitions
+                    .iter()
+                    .map(|partition| partition.lag)
+                    .sum::<Option<i64>>()
+            ),
+            json!(
+                row_partitions
+                    .iter()
+                    .filter_map(|partition| partition.lag_seconds)
+                    .max()
+            ),
         ]);
     }
 
@@ -75,9 +92,17 @@ pub(super) fn format_status(status: &Status, detail: Detail) -> String {
         "" => format!("mirror {} of a backup: {stage}\n", status.name),
         source => format!("mirror {} of the source {source}: {stage}\n", status.name),
     };
-    let table = if rows.is_empty() { "no topic so far\n".to_owned() } else { rows.to_table() };
+    let table = if rows.is_empty() {
+        "no topic so far\n".to_owned()
+    } else {
+        rows.to_table()
+    };
     let reasons = status.partitions.iter().filter_map(|partition| {
-        Some(format!("{}: {}", partition_name(partition), partition.reason.as_ref()?))
+        Some(format!(
+            "{}: {}",
+            partition_name(partition),
+            partition.reason.as_ref()?
+        ))
     });
     heading + &table + &join_lines(status.problems.iter().cloned().chain(reasons))
 }
@@ -89,8 +114,12 @@ pub(super) fn partition_name(partition: &PartitionStatus) -> String {
 /// Joins up to [`LINES_MAX`] lines for a terminal, and counts the rest in a last line.
 pub(super) fn join_lines(items: impl Iterator<Item = String>) -> String {
     let items = Vec::from_iter(items);
-    let more = (items.len() > LINES_MAX)
-        .then(|| format!("and {} more; --output json has all", items.len() - LINES_MAX));
+    let more = (items.len() > LINES_MAX).then(|| {
+        format!(
+            "and {} more; --output json has all",
+            items.len() - LINES_MAX
+        )
+    });
     items
         .into_iter()
         .take(LINES_MAX)

@@ -44,16 +44,16 @@ pub(super) async fn run(args: &ProduceArgs, file: &Path) -> Result<(u64, u64), F
     };
     let unusable =
         |error| Failure::failed(format!("cannot use {}: {error}", position_file.display()));
-    disk.create_dir_all(position_file.parent().unwrap_or(&position_file)).map_err(unusable)?;
+    disk.create_dir_all(position_file.parent().unwrap_or(&position_file))
+        .map_err(unusable)?;
 
-    let _lock =
-        disk.lock(&position_file.with_added_extension("lock")).map_err(|error| {
-            match error.kind() {
-                ErrorKind::WouldBlock => {
-                    Failure::failed(format!("another process follows {}", file.display()))
-                }
-                _ => unusable(error),
+    let _lock = disk
+        .lock(&position_file.with_added_extension("lock"))
+        .map_err(|error| match error.kind() {
+            ErrorKind::WouldBlock => {
+                Failure::failed(format!("another process follows {}", file.display()))
             }
+            _ => unusable(error),
         })?;
 
     let unreadable = |error| Failure::failed(format!("cannot read {}: {error}", file.display()));
@@ -64,7 +64,11 @@ pub(super) async fn run(args: &ProduceArgs, file: &Path) -> Result<(u64, u64), F
 
     let mut tail = Tail::new(cluster.env(), &file, saved_position.clone()).map_err(unreadable)?;
     if !args.quiet {
-        eprintln!("following {}; its position is in {}", file.display(), position_file.display());
+        eprintln!(
+            "following {}; its position is in {}",
+            file.display(),
+            position_file.display()
+        );
     }
 
     let mut records = 0;
@@ -72,7 +76,11 @@ pub(super) async fn run(args: &ProduceArgs, file: &Path) -> Result<(u64, u64), F
     let mut is_stopping = false;
     while !is_stopping {
         let lines = tail.read().map_err(unreadable)?;
-        let pause = if lines.is_empty() { POLL_INTERVAL } else { Duration::ZERO };
+        let pause = if lines.is_empty() {
+            POLL_INTERVAL
+        } else {
+            Duration::ZERO
+        };
         bytes += lines.iter().map(|line| line.len() as u64 + 1).sum::<u64>();
         let mut sending = std::pin::pin!(send_lines(args, &encoder, producer, lines));
         let warn_at = Deadline::after(ACK_WARNING_AFTER);
@@ -120,7 +128,11 @@ async fn wait_for_directory_and_cluster(
             let directory = directory.canonicalize().map_err(|error| {
                 let is_missing = error.kind() == ErrorKind::NotFound;
                 // A missing directory counts as unreachable, so that it is retried like a missing broker.
-                let kind = if is_missing { FailureKind::Unreachable } else { FailureKind::Failed };
+                let kind = if is_missing {
+                    FailureKind::Unreachable
+                } else {
+                    FailureKind::Failed
+                };
                 Failure::new(kind, format!("{}: {error}", directory.display()))
             })?;
             let cluster = connect(&args.connection).await?;
@@ -131,7 +143,10 @@ async fn wait_for_directory_and_cluster(
         match attempt.await {
             Err(failure) if failure.kind == FailureKind::Unreachable => {
                 if failure.messages != last_messages {
-                    eprintln!("waiting: {}", escape_control_chars(&failure.messages.join("; ")));
+                    eprintln!(
+                        "waiting: {}",
+                        escape_control_chars(&failure.messages.join("; "))
+                    );
                 }
                 last_messages = failure.messages;
             }
@@ -150,9 +165,12 @@ async fn send_lines(
 ) -> Result<u64, ClientError> {
     let warn_skipped =
         |reason: &str| eprintln!("left out a line: {}", escape_control_chars(reason));
-    let records = lines.into_iter().map(|line| super::sending::line_to_record(args, encoder, line));
-    let records =
-        records.filter_map(|record| record.map_err(|reason| warn_skipped(&reason)).ok()).collect();
+    let records = lines
+        .into_iter()
+        .map(|line| super::sending::line_to_record(args, encoder, line));
+    let records = records
+        .filter_map(|record| record.map_err(|reason| warn_skipped(&reason)).ok())
+        .collect();
     let mut count = 0;
     let mut batches = Vec::<Vec<NewRecord>>::from([records]);
     while let Some(batch) = batches.pop() {
@@ -176,7 +194,11 @@ async fn send_lines(
 
         // The broker rejects a whole batch. Halving finds the line that caused it.
         let second_half = rejected.split_off(rejected.len() / 2);
-        batches.extend([second_half, rejected].into_iter().filter(|half| !half.is_empty()));
+        batches.extend(
+            [second_half, rejected]
+                .into_iter()
+                .filter(|half| !half.is_empty()),
+        );
     }
     Ok(count)
 }
@@ -198,16 +220,21 @@ fn is_caused_by_line(args: &ProduceArgs, error: &ClientError) -> bool {
 
 /// Returns the default file for the saved read position of `--follow`, in the user's XDG state directory. Its name differs for each followed file, cluster and topic.
 fn default_position_file(file: &Path, cluster: &Cluster, topic: &str) -> Result<PathBuf, Failure> {
-    let dir_from_env =
-        |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
+    let dir_from_env = |name| {
+        std::env::var_os(name)
+            .filter(|value| !value.is_empty())
+            .map(PathBuf::from)
+    };
     let state_dir =
         dir_from_env("XDG_STATE_HOME").or_else(|| Some(dir_from_env("HOME")?.join(".local/state")));
     let state_dir =
         state_dir.ok_or_else(|| Failure::usage("HOME is not set; give --position-file"))?;
     let identity = format!("{:?} {topic} {}", cluster.info().cluster_id, file.display());
     let name = file.file_name().unwrap_or_default().to_string_lossy();
-    Ok(state_dir
-        .join(format!("walser/{name:.40}-{:08x}.json", records::crc::crc32c(identity.as_bytes()))))
+    Ok(state_dir.join(format!(
+        "walser/{name:.40}-{:08x}.json",
+        records::crc::crc32c(identity.as_bytes())
+    )))
 }
 
 /// Reads the saved read position of `--follow`. `None` if the file does not exist.
@@ -215,8 +242,9 @@ fn load_position(disk: &dyn Disk, path: &Path) -> Result<Option<Position>, Failu
     if !disk.exists(path) {
         return Ok(None);
     }
-    let position =
-        disk.read(path, POSITION_BYTES_MAX).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
+    let position = disk
+        .read(path, POSITION_BYTES_MAX)
+        .and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
     position.map(Some).map_err(|error| {
         Failure::usage(format!(
             "{} holds no position ({error}); name another --position-file to start from the beginning",

@@ -50,7 +50,11 @@ impl Chunk {
     fn failed(error: &io::Error) -> Chunk {
         let failure = Some(format!("cannot read standard input: {error}"));
         let is_io_error = error.raw_os_error().is_some();
-        Chunk { failure, is_io_error, ..Chunk::default() }
+        Chunk {
+            failure,
+            is_io_error,
+            ..Chunk::default()
+        }
     }
 }
 
@@ -74,7 +78,12 @@ impl<'a> LineReader<'a> {
         let mut bytes = 0;
         loop {
             let mut line = Vec::new();
-            match self.input.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line) {
+            match self
+                .input
+                .by_ref()
+                .take(LINE_BYTES_MAX)
+                .read_until(b'\n', &mut line)
+            {
                 Ok(0) => {
                     chunk.trailing_blank_lines = self.pending_blank_lines;
                     return (chunk, true);
@@ -95,13 +104,21 @@ impl<'a> LineReader<'a> {
                         self.pending_blank_lines += 1;
                     } else {
                         let blank_count = std::mem::take(&mut self.pending_blank_lines);
-                        chunk.lines.extend(std::iter::repeat_n(Vec::new(), blank_count));
+                        chunk
+                            .lines
+                            .extend(std::iter::repeat_n(Vec::new(), blank_count));
                         chunk.lines.push(line);
                     }
                 }
                 Err(error) => {
                     let failed = Chunk::failed(&error);
-                    return (Chunk { lines: chunk.lines, ..failed }, true);
+                    return (
+                        Chunk {
+                            lines: chunk.lines,
+                            ..failed
+                        },
+                        true,
+                    );
                 }
             }
             if bytes >= CHUNK_BYTES || self.input.buffer().is_empty() {
@@ -132,7 +149,9 @@ pub(in crate::verbs) fn decode_text<'a>(
         len += read_bytes;
         let prefix = head.get(..len).unwrap_or_default();
         if read_bytes == 0
-            || !BYTE_ORDER_MARKS.iter().any(|mark| mark.len() > len && mark.starts_with(prefix))
+            || !BYTE_ORDER_MARKS
+                .iter()
+                .any(|mark| mark.len() > len && mark.starts_with(prefix))
         {
             has_ended = read_bytes == 0;
             break;
@@ -140,7 +159,10 @@ pub(in crate::verbs) fn decode_text<'a>(
     }
 
     head.truncate(len);
-    let mark = BYTE_ORDER_MARKS.into_iter().find(|mark| head.starts_with(mark)).unwrap_or_default();
+    let mark = BYTE_ORDER_MARKS
+        .into_iter()
+        .find(|mark| head.starts_with(mark))
+        .unwrap_or_default();
     // On a terminal, reading past the end would wait for another Ctrl-D.
     let rest = input.take(if has_ended { 0 } else { u64::MAX });
     let body = Cursor::new(head.split_off(mark.len())).chain(rest);
@@ -153,8 +175,11 @@ pub(in crate::verbs) fn decode_text<'a>(
         _ => return Ok(Box::new(body)),
     };
     let decoder = encoding.new_decoder_without_bom_handling();
-    let text =
-        Utf16Reader { input: BufReader::new(body), decoder: Some(decoder), has_failed: false };
+    let text = Utf16Reader {
+        input: BufReader::new(body),
+        decoder: Some(decoder),
+        has_failed: false,
+    };
     // The decoder needs room for a whole character.
     Ok(Box::new(BufReader::new(text)))
 }
@@ -172,9 +197,13 @@ impl<R: BufRead> Read for Utf16Reader<R> {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         loop {
             if self.has_failed {
-                return Err(io::Error::other("it is text in UTF-16 with half a character in it"));
+                return Err(io::Error::other(
+                    "it is text in UTF-16 with half a character in it",
+                ));
             }
-            let Some(decoder) = &mut self.decoder else { return Ok(0) };
+            let Some(decoder) = &mut self.decoder else {
+                return Ok(0);
+            };
             let bytes = self.input.fill_buf()?;
             let is_last = bytes.is_empty();
             let (result, consumed, written) =

@@ -46,7 +46,11 @@ pub(super) async fn find_or_create_topic(cluster: &Cluster, name: &str) -> Resul
         Err(error) => return Err(suggestions::suggest_similar_topic(cluster, error).await),
     };
     let count = topic.partitions.len();
-    let partitions = if count == 1 { "partition" } else { "partitions" };
+    let partitions = if count == 1 {
+        "partition"
+    } else {
+        "partitions"
+    };
     let hint = similar_name
         .map(|similar_name| format!("; did you mean '{similar_name}'?"))
         .unwrap_or_default();
@@ -69,7 +73,10 @@ pub(super) fn line_to_record(
         record_json::parse_record(&args.topic, text)?
     } else {
         let line = Bytes::from(line);
-        let separator = args.key_separator.as_deref().filter(|separator| !separator.is_empty());
+        let separator = args
+            .key_separator
+            .as_deref()
+            .filter(|separator| !separator.is_empty());
         let key_and_value = separator.and_then(|separator| {
             let start = find_bytes(&line, separator.as_bytes())?;
             Some((line.slice(..start), line.slice(start + separator.len()..)))
@@ -107,5 +114,7 @@ impl Encoder {
 
 /// The position of the first occurrence of `needle` in `bytes`.
 pub(super) fn find_bytes(bytes: &[u8], needle: &[u8]) -> Option<usize> {
-    bytes.windows(needle.len()).position(|window| window == needle)
+    bytes
+        .windows(needle.len())
+        .position(|window| window == needle)
 }

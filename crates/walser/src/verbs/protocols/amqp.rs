@@ -28,7 +28,13 @@ pub(crate) async fn run(verb: AmqpVerb) -> Result<(), Failure> {
     match verb {
         AmqpVerb::Queues(args) => list_queues(&args).await,
         AmqpVerb::Consumers(args) => list_consumers(&args).await,
-        AmqpVerb::Publish(PublishMessageArgs { key, body, exchange, header, of: scope }) => {
+        AmqpVerb::Publish(PublishMessageArgs {
+            key,
+            body,
+            exchange,
+            header,
+            of: scope,
+        }) => {
             let headers = header.into_iter().collect();
             let message = amqp::admin::publishing::AmqpMessage {
                 vhost: scope.vhost,
@@ -71,7 +77,12 @@ pub(crate) async fn run(verb: AmqpVerb) -> Result<(), Failure> {
                 auto_delete: false,
                 arguments,
             };
-            send_change(&scope.connection, AmqpRequest::DeclareQueue(queue), "declared").await
+            send_change(
+                &scope.connection,
+                AmqpRequest::DeclareQueue(queue),
+                "declared",
+            )
+            .await
         }
         AmqpVerb::Queue(QueueVerb::Purge(args)) => {
             purge_or_delete_queue(args, AmqpRequest::Purge, "purged").await
@@ -91,7 +102,12 @@ pub(crate) async fn run(verb: AmqpVerb) -> Result<(), Failure> {
                 internal: false,
                 arguments,
             };
-            send_change(&scope.connection, AmqpRequest::DeclareExchange(exchange), "declared").await
+            send_change(
+                &scope.connection,
+                AmqpRequest::DeclareExchange(exchange),
+                "declared",
+            )
+            .await
         }
         AmqpVerb::Exchange(ExchangeVerb::Delete(NameArgs { name, of: scope })) => {
             send_change(
@@ -118,17 +134,23 @@ pub(crate) async fn run(verb: AmqpVerb) -> Result<(), Failure> {
             )
             .await
         }
-        AmqpVerb::Vhost(HostVerb::Add { host, default_queue_type: None }) => {
-            send_change(&host.connection, AmqpRequest::AddHost(host.name), "added").await
-        }
-        AmqpVerb::Vhost(HostVerb::Add { host, default_queue_type: Some(kind) }) => {
+        AmqpVerb::Vhost(HostVerb::Add {
+            host,
+            default_queue_type: None,
+        }) => send_change(&host.connection, AmqpRequest::AddHost(host.name), "added").await,
+        AmqpVerb::Vhost(HostVerb::Add {
+            host,
+            default_queue_type: Some(kind),
+        }) => {
             let is_new: bool = NodeClient::connect(&host.connection)
                 .await?
                 .call_admin(AmqpRequest::AddHost(host.name.clone()))
                 .await?;
             let request = AmqpRequest::SetDefaultType(host.name, kind);
-            let is_changed: bool =
-                NodeClient::connect(&host.connection).await?.call_admin(request).await?;
+            let is_changed: bool = NodeClient::connect(&host.connection)
+                .await?
+                .call_admin(request)
+                .await?;
             let text = if is_new {
                 "added\n"
             } else if is_changed {
@@ -144,7 +166,12 @@ pub(crate) async fn run(verb: AmqpVerb) -> Result<(), Failure> {
             )?)
         }
         AmqpVerb::Vhost(HostVerb::Delete(args)) => {
-            send_change(&args.connection, AmqpRequest::DeleteHost(args.name), "deleted").await
+            send_change(
+                &args.connection,
+                AmqpRequest::DeleteHost(args.name),
+                "deleted",
+            )
+            .await
         }
         AmqpVerb::Vhost(HostVerb::List(connection)) => {
             let mut rows = Rows::new(&["vhost"]);
@@ -162,8 +189,11 @@ pub(crate) async fn run(verb: AmqpVerb) -> Result<(), Failure> {
                 .await?
                 .call_admin(AmqpRequest::Export(vhost))
                 .await?;
-            for note in
-                file["walser_notes"].as_array().into_iter().flatten().filter_map(Value::as_str)
+            for note in file["walser_notes"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .filter_map(Value::as_str)
             {
                 eprintln!("warning: {}", output::escape_control_chars(note));
             }
@@ -188,7 +218,14 @@ async fn send_change(
     Ok(output::print_json_or_text(
         connection.output,
         &json!({ outcome: has_changed }),
-        &format!("{}\n", if has_changed { outcome } else { "nothing to change" }),
+        &format!(
+            "{}\n",
+            if has_changed {
+                outcome
+            } else {
+                "nothing to change"
+            }
+        ),
     )?)
 }
 
@@ -198,8 +235,14 @@ async fn drop_messages(
     request: AmqpRequest,
     outcome: &str,
 ) -> Result<(), Failure> {
-    let count: u64 = NodeClient::connect(connection).await?.call_admin(request).await?;
-    let text = format!("{outcome}; messages that waited: {}\n", output::format_count(count));
+    let count: u64 = NodeClient::connect(connection)
+        .await?
+        .call_admin(request)
+        .await?;
+    let text = format!(
+        "{outcome}; messages that waited: {}\n",
+        output::format_count(count)
+    );
     Ok(output::print_json_or_text(
         connection.output,
         &json!({ outcome: true, "messages": count }),
@@ -213,19 +256,32 @@ fn binding_definition(args: &BindArgs) -> BindingDefinition {
         vhost: args.of.vhost.clone(),
         source: args.source.clone(),
         destination: args.destination.clone(),
-        destination_type: if args.to_exchange { "exchange" } else { "queue" }.to_owned(),
+        destination_type: if args.to_exchange {
+            "exchange"
+        } else {
+            "queue"
+        }
+        .to_owned(),
         routing_key: args.key.clone(),
         arguments: args.arguments.iter().cloned().collect(),
     }
 }
 
 fn arguments_json(arguments: Arguments) -> Value {
-    if arguments.is_empty() { Value::Null } else { arguments.into() }
+    if arguments.is_empty() {
+        Value::Null
+    } else {
+        arguments.into()
+    }
 }
 
 /// The names of the flags that are set, as a JSON array.
 fn active_flag_names<const N: usize>(named_flags: [(&str, bool); N]) -> Value {
-    named_flags.into_iter().filter(|(_, is_set)| *is_set).map(|(name, _)| name).collect()
+    named_flags
+        .into_iter()
+        .filter(|(_, is_set)| *is_set)
+        .map(|(name, _)| name)
+        .collect()
 }
 
 /// Fetches all queues that match the arguments, page by page.
@@ -237,7 +293,12 @@ async fn fetch_all_queues(
     loop {
         let last_queue = queues
             .last()
-            .map(|queue| (queue.definition.vhost.clone(), queue.definition.name.clone()))
+            .map(|queue| {
+                (
+                    queue.definition.vhost.clone(),
+                    queue.definition.name.clone(),
+                )
+            })
             .unwrap_or_default();
         let page: Vec<QueueView> = node
             .call_admin(AmqpRequest::Queues(
@@ -268,11 +329,21 @@ async fn list_queues(args: &ListQueuesArgs) -> Result<(), Failure> {
         "arguments",
         "policy",
     ]);
-    for QueueView { definition: queue, is_exclusive, topic, owns_topic, policy, depth } in
-        fetch_all_queues(args).await?
+    for QueueView {
+        definition: queue,
+        is_exclusive,
+        topic,
+        owns_topic,
+        policy,
+        depth,
+    } in fetch_all_queues(args).await?
     {
         let counts = depth.map(|depth| {
-            [json!(depth.ready), json!(depth.unacknowledged), json!(depth.consumers.len())]
+            [
+                json!(depth.ready),
+                json!(depth.unacknowledged),
+                json!(depth.consumers.len()),
+            ]
         });
         let [ready, unacknowledged, consumers] = counts.unwrap_or_default();
         let flags = active_flag_names([
@@ -300,7 +371,12 @@ async fn list_queues(args: &ListQueuesArgs) -> Result<(), Failure> {
 /// Prints a table of the consumers of the AMQP queues.
 async fn list_consumers(args: &ListQueuesArgs) -> Result<(), Failure> {
     let mut rows = Rows::new(&["vhost", "queue", "tag", "user", "address", "node"]);
-    for QueueView { definition: queue, depth, .. } in fetch_all_queues(args).await? {
+    for QueueView {
+        definition: queue,
+        depth,
+        ..
+    } in fetch_all_queues(args).await?
+    {
         for consumer in depth.unwrap_or_default().consumers {
             rows.push([
                 json!(queue.vhost),
@@ -341,8 +417,14 @@ async fn list_exchanges(HostsArgs { vhost, connection }: HostsArgs) -> Result<()
 
 /// Prints a table of the AMQP bindings.
 async fn list_bindings(HostsArgs { vhost, connection }: HostsArgs) -> Result<(), Failure> {
-    let mut rows =
-        Rows::new(&["vhost", "source", "key", "destination", "destination type", "arguments"]);
+    let mut rows = Rows::new(&[
+        "vhost",
+        "source",
+        "key",
+        "destination",
+        "destination type",
+        "arguments",
+    ]);
     for binding in NodeClient::connect(&connection)
         .await?
         .call_admin::<Vec<BindingDefinition>>(AmqpRequest::Bindings(vhost))
@@ -364,8 +446,14 @@ async fn list_bindings(HostsArgs { vhost, connection }: HostsArgs) -> Result<(),
 async fn run_policy(verb: PolicyVerb) -> Result<(), Failure> {
     match verb {
         PolicyVerb::List(HostsArgs { vhost, connection }) => {
-            let mut rows =
-                Rows::new(&["vhost", "name", "pattern", "apply to", "priority", "definition"]);
+            let mut rows = Rows::new(&[
+                "vhost",
+                "name",
+                "pattern",
+                "apply to",
+                "priority",
+                "definition",
+            ]);
             for policy in NodeClient::connect(&connection)
                 .await?
                 .call_admin::<Vec<PolicyDefinition>>(AmqpRequest::Policies(vhost))
@@ -424,7 +512,10 @@ async fn run_policy(verb: PolicyVerb) -> Result<(), Failure> {
             }
             send_change(&scope.connection, AmqpRequest::SetPolicy(policy), "set").await
         }
-        PolicyVerb::Delete(WithConsent { args: NameArgs { name, of: scope }, consent }) => {
+        PolicyVerb::Delete(WithConsent {
+            args: NameArgs { name, of: scope },
+            consent,
+        }) => {
             let list_request = AmqpRequest::Policies(Some(scope.vhost.clone()));
             let policies: Vec<PolicyDefinition> = NodeClient::connect(&scope.connection)
                 .await?
@@ -444,15 +535,22 @@ async fn run_policy(verb: PolicyVerb) -> Result<(), Failure> {
             if backlogs::stop_if_dry_run(consent) {
                 return Ok(());
             }
-            send_change(&scope.connection, AmqpRequest::DeletePolicy(scope.vhost, name), "deleted")
-                .await
+            send_change(
+                &scope.connection,
+                AmqpRequest::DeletePolicy(scope.vhost, name),
+                "deleted",
+            )
+            .await
         }
     }
 }
 
 /// Purges or deletes a queue with the request that `build_request` makes from its virtual host and name. Asks for confirmation first if the queue has messages. `outcome` is the word to print, such as "purged".
 async fn purge_or_delete_queue(
-    WithConsent { args: NameArgs { name, of: scope }, consent }: WithConsent<NameArgs>,
+    WithConsent {
+        args: NameArgs { name, of: scope },
+        consent,
+    }: WithConsent<NameArgs>,
     build_request: fn(String, String) -> AmqpRequest,
     outcome: &str,
 ) -> Result<(), Failure> {
@@ -476,7 +574,9 @@ async fn purge_or_delete_queue(
     if stream_length > 0 {
         backlogs::warn_with_list(
             "this drops",
-            vec![format!("the {stream_length} messages of the stream '{name}'")],
+            vec![format!(
+                "the {stream_length} messages of the stream '{name}'"
+            )],
         );
         backlogs::confirm_loss(consent)?;
     } else {
@@ -485,20 +585,30 @@ async fn purge_or_delete_queue(
     if backlogs::stop_if_dry_run(consent) {
         return Ok(());
     }
-    drop_messages(&scope.connection, build_request(scope.vhost.clone(), name), outcome).await
+    drop_messages(
+        &scope.connection,
+        build_request(scope.vhost.clone(), name),
+        outcome,
+    )
+    .await
 }
 
 /// Whether `backlog` belongs to a queue that the policy's pattern matches. Another policy may still take precedence.
 fn policy_matches_queue(definition: &PolicyDefinition, backlog: &insight::Backlog) -> bool {
     // Outside the default virtual host, a queue's backlog is named `VHOST/QUEUE`.
-    let prefix =
-        if definition.vhost == "/" { String::new() } else { format!("{}/", definition.vhost) };
+    let prefix = if definition.vhost == "/" {
+        String::new()
+    } else {
+        format!("{}/", definition.vhost)
+    };
     let name = backlog.reader.strip_prefix(&prefix).filter(|name| {
         backlog.kind == "queue"
             && backlog.topic == Some(amqp::naming::queue_topic_name(&definition.vhost, name))
     });
     name.is_some_and(|name| {
-        definition.to_policy().is_ok_and(|policy| policy.pattern.is_match(name))
+        definition
+            .to_policy()
+            .is_ok_and(|policy| policy.pattern.is_match(name))
     })
 }
 
@@ -508,23 +618,36 @@ async fn confirm_policy_limits(
     policies: &[PolicyDefinition],
     consent: LossConsent,
 ) -> Result<(), Failure> {
-    const LIMITS: [&str; 4] = ["delivery-limit", "expires", "max-length", "max-length-bytes"];
-    for policy in policies.iter().filter(|policy| policy.definition.contains_key("max-age")) {
+    const LIMITS: [&str; 4] = [
+        "delivery-limit",
+        "expires",
+        "max-length",
+        "max-length-bytes",
+    ];
+    for policy in policies
+        .iter()
+        .filter(|policy| policy.definition.contains_key("max-age"))
+    {
         let name = output::escape_control_chars(&policy.name);
         eprintln!(
             "warning: the policy {name} deletes the older messages of each stream queue that it matches"
         );
     }
 
-    let limiting_policies = Vec::from_iter(
-        policies
+    let limiting_policies = Vec::from_iter(policies.iter().filter(|policy| {
+        LIMITS
             .iter()
-            .filter(|policy| LIMITS.iter().any(|key| policy.definition.contains_key(*key))),
-    );
+            .any(|key| policy.definition.contains_key(*key))
+    }));
     if !limiting_policies.is_empty() {
-        let backlogs = Backlogs::fetch_all(connection).await.with_messages().filter(|backlog| {
-            limiting_policies.iter().any(|policy| policy_matches_queue(policy, backlog))
-        });
+        let backlogs = Backlogs::fetch_all(connection)
+            .await
+            .with_messages()
+            .filter(|backlog| {
+                limiting_policies
+                    .iter()
+                    .any(|policy| policy_matches_queue(policy, backlog))
+            });
         backlogs.warn_and_confirm("the limits of a policy can drop messages of", consent)?;
     }
     Ok(())
@@ -532,11 +655,17 @@ async fn confirm_policy_limits(
 
 /// Removes users, permissions, policies and default queue types from a RabbitMQ definitions file, for `--topology-only`.
 fn retain_topology(definitions: &mut Value) {
-    let Some(sections) = definitions.as_object_mut() else { return };
+    let Some(sections) = definitions.as_object_mut() else {
+        return;
+    };
     sections
         .retain(|name, _| ["vhosts", "exchanges", "queues", "bindings"].contains(&name.as_str()));
 
-    let hosts = sections.get_mut("vhosts").and_then(Value::as_array_mut).into_iter().flatten();
+    let hosts = sections
+        .get_mut("vhosts")
+        .and_then(Value::as_array_mut)
+        .into_iter()
+        .flatten();
     for host in hosts.filter_map(Value::as_object_mut) {
         host.retain(|key, _| key == "name");
     }
@@ -555,7 +684,13 @@ fn parse_policies(definitions: &Value, vhost: &str) -> Vec<PolicyDefinition> {
 
 /// Imports a definitions file of RabbitMQ. A dry run comes first, so that the user sees what would be left out before anything changes.
 async fn import(
-    ImportDefinitionsArgs { file, vhost, topology_only, consent, connection }: ImportDefinitionsArgs,
+    ImportDefinitionsArgs {
+        file,
+        vhost,
+        topology_only,
+        consent,
+        connection,
+    }: ImportDefinitionsArgs,
 ) -> Result<(), Failure> {
     let mut definitions: Value =
         serde_json::from_str(&importing::read_text_file(&file, InvalidUtf8::Reject)?).map_err(
@@ -564,8 +699,16 @@ async fn import(
     if topology_only {
         retain_topology(&mut definitions);
     }
-    let loss_consent = LossConsent { yes: consent.yes, dry_run: consent.dry_run };
-    confirm_policy_limits(&connection, &parse_policies(&definitions, &vhost), loss_consent).await?;
+    let loss_consent = LossConsent {
+        yes: consent.yes,
+        dry_run: consent.dry_run,
+    };
+    confirm_policy_limits(
+        &connection,
+        &parse_policies(&definitions, &vhost),
+        loss_consent,
+    )
+    .await?;
 
     let node = NodeClient::connect(&connection).await?;
     let dry_run_request = AmqpRequest::Rehearse(definitions.clone(), vhost.clone());
@@ -579,8 +722,13 @@ async fn import(
         .iter()
         .filter(|_| !consent.dry_run)
         .map(|entry| format!("refused: {entry}"));
-    if importing::confirm_import(&consent, import_report.notes.iter().cloned().chain(rejections))? {
-        import_report = node.call_admin(AmqpRequest::Import(definitions, vhost)).await?;
+    if importing::confirm_import(
+        &consent,
+        import_report.notes.iter().cloned().chain(rejections),
+    )? {
+        import_report = node
+            .call_admin(AmqpRequest::Import(definitions, vhost))
+            .await?;
     }
     let mut text = format!(
         "{} added, {} unchanged, {} refused\n",
@@ -590,11 +738,24 @@ async fn import(
     );
     if !import_report.left_out.is_empty() {
         let sections = Vec::from_iter(
-            import_report.left_out.iter().map(|(name, count)| format!("{name} ({count})")),
+            import_report
+                .left_out
+                .iter()
+                .map(|(name, count)| format!("{name} ({count})")),
         );
         text += &format!("left out: {}\n", sections.join(", "));
     }
-    text += if consent.dry_run { importing::DRY_RUN_NOTICE } else { "" };
+    text += if consent.dry_run {
+        importing::DRY_RUN_NOTICE
+    } else {
+        ""
+    };
     output::print_json_or_text(connection.output, &json!(import_report), &text)?;
-    Failure::combine(import_report.refused.into_iter().map(Failure::failed).collect())
+    Failure::combine(
+        import_report
+            .refused
+            .into_iter()
+            .map(Failure::failed)
+            .collect(),
+    )
 }

@@ -46,7 +46,10 @@ fn decode_utf8_or_utf16(bytes: &[u8], invalid_utf8: InvalidUtf8) -> Option<Strin
 }
 
 /// Reads the text of a file to import, or of standard input for `-`. Accepts UTF-8 and UTF-16, up to 64 MiB.
-#[expect(clippy::disallowed_methods, reason = "a person's file is no part of the broker's disk")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a person's file is no part of the broker's disk"
+)]
 pub(super) fn read_text_file(file: &Path, invalid_utf8: InvalidUtf8) -> Result<String, Failure> {
     let unusable =
         |reason: &dyn std::fmt::Display| Failure::usage(format!("{}: {reason}", file.display()));

@@ -28,8 +28,12 @@ pub(crate) async fn run(verb: MqttVerb) -> Result<(), Failure> {
         MqttVerb::Clients(args) => list_clients(&args).await,
         MqttVerb::Describe(args) => describe(&args).await,
         MqttVerb::Disconnect(args) => {
-            send_change(&args.connection, MqttRequest::Disconnect(args.client), "disconnected")
-                .await
+            send_change(
+                &args.connection,
+                MqttRequest::Disconnect(args.client),
+                "disconnected",
+            )
+            .await
         }
         MqttVerb::Forget(WithConsent { args, consent }) => {
             backlogs::Backlogs::fetch_for_consumer(&args.connection, "mqtt-session", &args.client)
@@ -38,7 +42,12 @@ pub(crate) async fn run(verb: MqttVerb) -> Result<(), Failure> {
             if backlogs::stop_if_dry_run(consent) {
                 return Ok(());
             }
-            send_change(&args.connection, MqttRequest::Delete(args.client), "forgotten").await
+            send_change(
+                &args.connection,
+                MqttRequest::Delete(args.client),
+                "forgotten",
+            )
+            .await
         }
         MqttVerb::Publish(args) => {
             let request =
@@ -50,9 +59,11 @@ pub(crate) async fn run(verb: MqttVerb) -> Result<(), Failure> {
         }
         MqttVerb::Retained(args) => list_retained(&args).await,
         MqttVerb::Tree(args) => print_topic_tree(&args).await,
-        MqttVerb::Import { file, consent, connection } => {
-            mosquitto::import(&file, &consent, &connection).await
-        }
+        MqttVerb::Import {
+            file,
+            consent,
+            connection,
+        } => mosquitto::import(&file, &consent, &connection).await,
     }
 }
 
@@ -62,7 +73,10 @@ async fn send_change(
     request: MqttRequest,
     outcome: &str,
 ) -> Result<(), Failure> {
-    NodeClient::connect(connection).await?.call_admin::<()>(request).await?;
+    NodeClient::connect(connection)
+        .await?
+        .call_admin::<()>(request)
+        .await?;
     Ok(output::print_json_or_text(
         connection.output,
         &json!({ outcome: true }),
@@ -73,10 +87,18 @@ async fn send_change(
 /// Prints the counts of MQTT sessions, shared subscriptions and retained messages, and the mappings from MQTT topic prefixes to Kafka topics.
 async fn status(connection: &ConnectionArgs) -> Result<(), Failure> {
     let node = NodeClient::connect(connection).await?;
-    let ShardStats { sessions, connected, shares, retained, retained_bytes } =
-        node.call_admin(MqttRequest::Count).await?;
+    let ShardStats {
+        sessions,
+        connected,
+        shares,
+        retained,
+        retained_bytes,
+    } = node.call_admin(MqttRequest::Count).await?;
     let mut mappings = Rows::new(&["names", "topic"]);
-    for (prefix, topic) in node.call_admin::<Vec<(String, String)>>(MqttRequest::Rules).await? {
+    for (prefix, topic) in node
+        .call_admin::<Vec<(String, String)>>(MqttRequest::Rules)
+        .await?
+    {
         mappings.push([json!(format!("{prefix}#")), json!(topic)]);
     }
 
@@ -92,11 +114,19 @@ async fn status(connection: &ConnectionArgs) -> Result<(), Failure> {
     let text = format!(
         "sessions   {sessions}, {connected} connected\nshares     {shares}\nretained   {retained}, {size}\n\n"
     );
-    Ok(output::print_json_or_text(connection.output, &value, &(text + &mappings.to_table()))?)
+    Ok(output::print_json_or_text(
+        connection.output,
+        &value,
+        &(text + &mappings.to_table()),
+    )?)
 }
 
 fn time_json(ms: i64) -> Value {
-    json!(jiff::Timestamp::from_second(ms / 1_000).ok().map(|time| time.to_string()))
+    json!(
+        jiff::Timestamp::from_second(ms / 1_000)
+            .ok()
+            .map(|time| time.to_string())
+    )
 }
 
 /// Builds a table with a row for each MQTT session. The node is the one that its client is connected to. A session that never expires has no expiry.
@@ -137,10 +167,16 @@ async fn list_clients(args: &ListClientsArgs) -> Result<(), Failure> {
     let node = NodeClient::connect(&args.connection).await?;
     let mut sessions = Vec::<Summary>::new();
     while sessions.len() <= args.max {
-        let last_client =
-            sessions.last().map(|session| session.client.to_string()).unwrap_or_default();
+        let last_client = sessions
+            .last()
+            .map(|session| session.client.to_string())
+            .unwrap_or_default();
         let page: Vec<Summary> = node
-            .call_admin(MqttRequest::Sessions(args.prefix.clone(), last_client, SESSIONS_PER_PAGE))
+            .call_admin(MqttRequest::Sessions(
+                args.prefix.clone(),
+                last_client,
+                SESSIONS_PER_PAGE,
+            ))
             .await?;
         let is_last = page.len() < SESSIONS_PER_PAGE;
         sessions.extend(page);
@@ -163,7 +199,10 @@ fn take_with_warning<T>(items: &[T], max: usize) -> &[T] {
 async fn describe(args: &ClientArgs) -> Result<(), Failure> {
     let request = MqttRequest::Session(args.client.clone());
     let (summary, session_subscriptions): (Summary, Vec<Subscription>) =
-        NodeClient::connect(&args.connection).await?.call_admin(request).await?;
+        NodeClient::connect(&args.connection)
+            .await?
+            .call_admin(request)
+            .await?;
     let mut subscriptions = Rows::new(&["filter", "qos", "no local", "retain as published", "id"]);
     for subscription in session_subscriptions {
         subscriptions.push([
@@ -198,7 +237,9 @@ async fn list_retained(args: &RetainedArgs) -> Result<(), Failure> {
     while let Some(after) = cursor
         && messages.len() <= args.max
     {
-        let page: Page = node.call_admin(MqttRequest::Retained(args.filter.clone(), after)).await?;
+        let page: Page = node
+            .call_admin(MqttRequest::Retained(args.filter.clone(), after))
+            .await?;
         messages.extend(page.found);
         cursor = page.resume;
     }
@@ -223,11 +264,17 @@ async fn print_topic_tree(TreeArgs { prefix, connection }: &TreeArgs) -> Result<
     } else {
         format!("{prefix}/")
     };
-    let (branches, has_more): (Vec<Branch>, bool) =
-        NodeClient::connect(connection).await?.call_admin(MqttRequest::Branches(prefix)).await?;
+    let (branches, has_more): (Vec<Branch>, bool) = NodeClient::connect(connection)
+        .await?
+        .call_admin(MqttRequest::Branches(prefix))
+        .await?;
 
     let mut rows = Rows::new(&["name", "bytes", "payload"]);
-    for Branch { path, kept: retained } in branches {
+    for Branch {
+        path,
+        kept: retained,
+    } in branches
+    {
         rows.push([
             json!(path),
             json!(retained.as_ref().map(|(_, payload_bytes)| payload_bytes)),

@@ -33,7 +33,12 @@ pub(crate) async fn run_service(verb: ServiceVerb) -> Result<(), Failure> {
             )
             .await
         }
-        ServiceVerb::Delete { pattern, purge, consent, connection } => {
+        ServiceVerb::Delete {
+            pattern,
+            purge,
+            consent,
+            connection,
+        } => {
             if purge {
                 crate::verbs::backlogs::Backlogs::fetch_for_consumer(
                     &connection,
@@ -51,7 +56,11 @@ pub(crate) async fn run_service(verb: ServiceVerb) -> Result<(), Failure> {
         }
         ServiceVerb::List(connection) => list_services(&connection).await,
         ServiceVerb::Instances(connection) => list_instances(&connection).await,
-        ServiceVerb::Actors { pattern, max, connection } => {
+        ServiceVerb::Actors {
+            pattern,
+            max,
+            connection,
+        } => {
             let mut rows = Rows::new(&["key", "worker", "waiting"]);
             for actor in NodeClient::connect(&connection)
                 .await?
@@ -62,7 +71,10 @@ pub(crate) async fn run_service(verb: ServiceVerb) -> Result<(), Failure> {
             }
             Ok(rows.print(connection.output)?)
         }
-        ServiceVerb::State { subject, connection } => print_actor_state(subject, &connection).await,
+        ServiceVerb::State {
+            subject,
+            connection,
+        } => print_actor_state(subject, &connection).await,
         ServiceVerb::Call(args) => call_service(args).await,
     }
 }
@@ -71,7 +83,12 @@ pub(crate) async fn run_service(verb: ServiceVerb) -> Result<(), Failure> {
 #[env::boxed(?Send)]
 pub(crate) async fn run(verb: NatsVerb) -> Result<(), Failure> {
     match verb {
-        NatsVerb::Publish { subject, payload, header, connection } => {
+        NatsVerb::Publish {
+            subject,
+            payload,
+            header,
+            connection,
+        } => {
             send_change(
                 &connection,
                 NatsRequest::Publish(subject, header, payload.into_vec()),
@@ -99,9 +116,10 @@ fn service_mode(args: &DeclareArgs) -> Mode {
     };
     match (&args.topic, args.every) {
         (Some(topic), _) => Mode::Bound(topic.as_str().into()),
-        (_, Some(every)) => {
-            Mode::Timed { every_ms: to_millis(every), mutes_empty: args.mute_empty }
-        }
+        (_, Some(every)) => Mode::Timed {
+            every_ms: to_millis(every),
+            mutes_empty: args.mute_empty,
+        },
         _ if args.serial => actor_mode(Per::Service),
         _ if args.per_session => actor_mode(Per::Session),
         _ => actor_mode(Per::Key),
@@ -120,7 +138,10 @@ fn format_mode_flags(mode: &Mode) -> String {
             format_duration(options.timeout_ms),
             options.mailbox
         ),
-        Mode::Timed { every_ms, mutes_empty } => format!(
+        Mode::Timed {
+            every_ms,
+            mutes_empty,
+        } => format!(
             "--every {}{}",
             format_duration(*every_ms),
             if *mutes_empty { " --mute-empty" } else { "" }
@@ -135,7 +156,10 @@ async fn send_change(
     request: NatsRequest,
     outcome: &str,
 ) -> Result<(), Failure> {
-    NodeClient::connect(connection).await?.call_admin::<()>(request).await?;
+    NodeClient::connect(connection)
+        .await?
+        .call_admin::<()>(request)
+        .await?;
     Ok(output::print_json_or_text(
         connection.output,
         &json!({ outcome: true }),
@@ -156,8 +180,10 @@ async fn list_services(connection: &ConnectionArgs) -> Result<(), Failure> {
         "calls per second",
         "options",
     ]);
-    for service in
-        NodeClient::connect(connection).await?.call_admin::<Vec<Service>>(NatsRequest::List).await?
+    for service in NodeClient::connect(connection)
+        .await?
+        .call_admin::<Vec<Service>>(NatsRequest::List)
+        .await?
     {
         rows.push([
             json!(service.pattern),
@@ -176,8 +202,15 @@ async fn list_services(connection: &ConnectionArgs) -> Result<(), Failure> {
 
 /// Prints a row for each endpoint of each running application that uses the NATS services API. An instance without endpoints gets one row.
 async fn list_instances(connection: &ConnectionArgs) -> Result<(), Failure> {
-    let mut rows =
-        Rows::new(&["name", "version", "id", "subject", "requests", "errors", "last error"]);
+    let mut rows = Rows::new(&[
+        "name",
+        "version",
+        "id",
+        "subject",
+        "requests",
+        "errors",
+        "last error",
+    ]);
     for instance in NodeClient::connect(connection)
         .await?
         .call_admin::<Vec<Instance>>(NatsRequest::Instances)
@@ -206,13 +239,19 @@ async fn list_instances(connection: &ConnectionArgs) -> Result<(), Failure> {
 
 /// Prints the stored state and the reminders, which are durable timers, of the actor that the NATS `subject` reaches.
 async fn print_actor_state(subject: String, connection: &ConnectionArgs) -> Result<(), Failure> {
-    let nats::ActorState { state, reminders } =
-        NodeClient::connect(connection).await?.call_admin(NatsRequest::State(subject)).await?;
+    let nats::ActorState { state, reminders } = NodeClient::connect(connection)
+        .await?
+        .call_admin(NatsRequest::State(subject))
+        .await?;
     let mut rows = Rows::new(&["reminder", "due"]);
     for (name, due_ms) in reminders {
         rows.push([
             json!(name),
-            json!(jiff::Timestamp::from_millisecond(due_ms).ok().map(|time| format!("{time:.3}"))),
+            json!(
+                jiff::Timestamp::from_millisecond(due_ms)
+                    .ok()
+                    .map(|time| format!("{time:.3}"))
+            ),
         ]);
     }
 
@@ -221,7 +260,11 @@ async fn print_actor_state(subject: String, connection: &ConnectionArgs) -> Resu
     let text = state.map_or("no state".to_owned(), |bytes| {
         output::escape_control_chars(&String::from_utf8_lossy(&bytes))
     });
-    let table = if rows.is_empty() { String::new() } else { format!("\n{}", rows.to_table()) };
+    let table = if rows.is_empty() {
+        String::new()
+    } else {
+        format!("\n{}", rows.to_table())
+    };
     Ok(output::print_json_or_text(
         connection.output,
         &document.into(),
@@ -231,12 +274,24 @@ async fn print_actor_state(subject: String, connection: &ConnectionArgs) -> Resu
 
 /// Sends a request to a NATS subject, and prints the reply. Fails if the reply has an error code in its headers.
 async fn call_service(
-    CallArgs { subject, payload, mut header, id, wait, connection }: CallArgs,
+    CallArgs {
+        subject,
+        payload,
+        mut header,
+        id,
+        wait,
+        connection,
+    }: CallArgs,
 ) -> Result<(), Failure> {
     header.extend(id.map(|id| (headers::MESSAGE_ID.to_owned(), id)));
     let request = NatsRequest::Request(subject, header, payload.into_vec(), wait);
-    let Reply { headers: header_block, payload } =
-        NodeClient::connect(&connection).await?.call_admin_with_wait(request, wait).await?;
+    let Reply {
+        headers: header_block,
+        payload,
+    } = NodeClient::connect(&connection)
+        .await?
+        .call_admin_with_wait(request, wait)
+        .await?;
     let text = String::from_utf8_lossy(&payload);
 
     match connection.output {

@@ -26,12 +26,22 @@ use crate::output::{self, Rows};
 pub(crate) async fn run(verb: NotifyVerb) -> Result<(), Failure> {
     match verb {
         NotifyVerb::Apps(connection) => {
-            print_response(&connection, NotifyRequest::Apps, |apps: &Vec<App>| apps_table(apps))
-                .await
+            print_response(&connection, NotifyRequest::Apps, |apps: &Vec<App>| {
+                apps_table(apps)
+            })
+            .await
         }
         NotifyVerb::Template(verb) => templates::run(verb).await,
         NotifyVerb::User(verb) => users::run(verb).await,
-        NotifyVerb::Token { of: RecipientArgs { app, recipient, connection }, lifetime } => {
+        NotifyVerb::Token {
+            of:
+                RecipientArgs {
+                    app,
+                    recipient,
+                    connection,
+                },
+            lifetime,
+        } => {
             print_response(
                 &connection,
                 NotifyRequest::Token(app, recipient, lifetime.map(to_millis)),
@@ -43,7 +53,12 @@ pub(crate) async fn run(verb: NotifyVerb) -> Result<(), Failure> {
             send_change(&connection, NotifyRequest::EndTokens(app), "ended").await
         }
         NotifyVerb::Import {
-            of: RecipientArgs { app, recipient, connection },
+            of:
+                RecipientArgs {
+                    app,
+                    recipient,
+                    connection,
+                },
             accept,
             reject,
             item,
@@ -62,14 +77,27 @@ pub(crate) async fn run(verb: NotifyVerb) -> Result<(), Failure> {
                 NotifyRequest::Import(
                     app,
                     recipient,
-                    Prompted { accept, reject, item, always },
+                    Prompted {
+                        accept,
+                        reject,
+                        item,
+                        always,
+                    },
                     key,
                 ),
                 format_results,
             )
             .await
         }
-        NotifyVerb::Send { of: RecipientArgs { app, recipient, connection }, message } => {
+        NotifyVerb::Send {
+            of:
+                RecipientArgs {
+                    app,
+                    recipient,
+                    connection,
+                },
+            message,
+        } => {
             let request = NotifyRequest::Send(
                 app,
                 build_notification(Some(recipient), &message)?,
@@ -82,7 +110,10 @@ pub(crate) async fn run(verb: NotifyVerb) -> Result<(), Failure> {
                 &messages_table(std::slice::from_ref(&message)),
             )?)
         }
-        NotifyVerb::Broadcast { of: AppArgs { app, connection }, message } => {
+        NotifyVerb::Broadcast {
+            of: AppArgs { app, connection },
+            message,
+        } => {
             let format_counts = |counts: &Broadcast| {
                 format!(
                     "sent {}, repeated {}, refused {}\n",
@@ -97,22 +128,42 @@ pub(crate) async fn run(verb: NotifyVerb) -> Result<(), Failure> {
             .await
         }
         NotifyVerb::Cancel {
-            of: TemplateArgs { app, template, connection },
+            of:
+                TemplateArgs {
+                    app,
+                    template,
+                    connection,
+                },
             item,
             recipient,
             all_users,
         } => {
             let format_counts = |counts: &Cancelled| {
-                format!("cancelled {}, too late for {}\n", counts.cancelled, counts.too_late)
+                format!(
+                    "cancelled {}, too late for {}\n",
+                    counts.cancelled, counts.too_late
+                )
             };
             print_response(
                 &connection,
-                NotifyRequest::Cancel(app, Cancel { template, item, user: recipient, all_users }),
+                NotifyRequest::Cancel(
+                    app,
+                    Cancel {
+                        template,
+                        item,
+                        user: recipient,
+                        all_users,
+                    },
+                ),
                 format_counts,
             )
             .await
         }
-        NotifyVerb::Messages { of: AppArgs { app, connection }, state, max } => {
+        NotifyVerb::Messages {
+            of: AppArgs { app, connection },
+            state,
+            max,
+        } => {
             print_paged(
                 &connection,
                 max,
@@ -121,7 +172,16 @@ pub(crate) async fn run(verb: NotifyVerb) -> Result<(), Failure> {
             )
             .await
         }
-        NotifyVerb::Resend { of: RecipientArgs { app, recipient, connection }, id, channel } => {
+        NotifyVerb::Resend {
+            of:
+                RecipientArgs {
+                    app,
+                    recipient,
+                    connection,
+                },
+            id,
+            channel,
+        } => {
             print_response(
                 &connection,
                 NotifyRequest::Resend(app, recipient, id, channel),
@@ -129,7 +189,10 @@ pub(crate) async fn run(verb: NotifyVerb) -> Result<(), Failure> {
             )
             .await
         }
-        NotifyVerb::Delete { of: AppArgs { app, connection }, yes } => {
+        NotifyVerb::Delete {
+            of: AppArgs { app, connection },
+            yes,
+        } => {
             crate::verbs::backlogs::Backlogs::fetch_for_consumer(&connection, "notices", &app)
                 .await
                 .with_messages()
@@ -177,7 +240,12 @@ fn apps_table(apps: &[App]) -> String {
         "failed deliveries",
         "memory",
     ]);
-    for App { name, templates, figures: stats } in apps {
+    for App {
+        name,
+        templates,
+        figures: stats,
+    } in apps
+    {
         let memory = output::format_size(stats.bytes as u64);
         rows.push([
             json!(name),

@@ -53,8 +53,9 @@ async fn print_subscription(
     let mut remaining_count = args.max;
     eprintln!("subscribed");
     while remaining_count != Some(0) {
-        let mut request =
-            std::pin::pin!(receive(NextAction::Take(remaining_count.unwrap_or(u32::MAX))));
+        let mut request = std::pin::pin!(receive(NextAction::Take(
+            remaining_count.unwrap_or(u32::MAX)
+        )));
         let mut messages = tokio::select! {
             messages = &mut request => messages?,
             () = signals.recv() => {
@@ -99,11 +100,17 @@ async fn print_on_thread(
     args: &ReceiveArgs,
 ) -> Result<(), Failure> {
     let format = args.connection.output;
-    let payload_label = if args.verbose { PayloadLabel::Name } else { PayloadLabel::None };
+    let payload_label = if args.verbose {
+        PayloadLabel::Name
+    } else {
+        PayloadLabel::None
+    };
     let (sender, receiver) = tokio::sync::oneshot::channel();
     std::thread::Builder::new()
         .spawn(move || sender.send(print_messages(&messages, format, payload_label)))?;
-    Ok(receiver.await.map_err(|_| Failure::failed("the output has failed"))??)
+    Ok(receiver
+        .await
+        .map_err(|_| Failure::failed("the output has failed"))??)
 }
 
 /// What the text output prints before each payload.
@@ -121,17 +128,29 @@ fn print_messages(
     payload_label: PayloadLabel,
 ) -> std::io::Result<()> {
     let mut out = std::io::stdout().lock();
-    for ReceivedMessage { name, headers, payload } in messages {
+    for ReceivedMessage {
+        name,
+        headers,
+        payload,
+    } in messages
+    {
         if format == OutputFormat::Json {
             let headers = record_json::headers_json(
-                headers.iter().map(|(name, value)| (&**name, Some(value.as_bytes()))),
+                headers
+                    .iter()
+                    .map(|(name, value)| (&**name, Some(value.as_bytes()))),
             );
-            let mut line =
-                Map::from_iter([("name".to_owned(), json!(name)), ("headers".to_owned(), headers)]);
+            let mut line = Map::from_iter([
+                ("name".to_owned(), json!(name)),
+                ("headers".to_owned(), headers),
+            ]);
             record_json::insert_bytes(&mut line, "payload", Some(payload));
             let is_terminal = out.is_terminal();
             writeln!(
-                output::EscapingWriter { inner: &mut out, is_terminal },
+                output::EscapingWriter {
+                    inner: &mut out,
+                    is_terminal
+                },
                 "{}",
                 Value::Object(line)
             )?;
@@ -141,7 +160,11 @@ fn print_messages(
             write!(out, "{} ", output::escape_control_chars(name))?;
         }
         if out.is_terminal() {
-            writeln!(out, "{}", output::escape_control_chars(&String::from_utf8_lossy(payload)))?;
+            writeln!(
+                out,
+                "{}",
+                output::escape_control_chars(&String::from_utf8_lossy(payload))
+            )?;
         } else {
             out.write_all(&[&payload[..], b"\n"].concat())?;
         }

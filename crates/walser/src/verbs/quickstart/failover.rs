@@ -69,7 +69,11 @@ async fn demonstrate(env: &Env, nodes: &mut LocalCluster) -> Result<(), Failure>
     let options = ClientOptions::named("walser-quickstart");
     let cluster = Cluster::connect(env, &nodes.addresses(), options).await?;
     let admin = Admin::new(&cluster);
-    let topic = NewTopic { name: TOPIC.to_owned(), partitions: Some(1), ..NewTopic::default() };
+    let topic = NewTopic {
+        name: TOPIC.to_owned(),
+        partitions: Some(1),
+        ..NewTopic::default()
+    };
     match admin.create_topic(&topic).await {
         Err(error) if error.code() != Some(ErrorCode::TopicAlreadyExists) => {
             return Err(error.into());
@@ -93,7 +97,10 @@ async fn demonstrate(env: &Env, nodes: &mut LocalCluster) -> Result<(), Failure>
         if killed_at.is_none() && clock.monotonic() - start_time > WRITE_BEFORE_KILL {
             nodes.kill(leader)?;
             killed_at = Some(sent);
-            output::print(&format!("killed node {leader} after {} records\n", format_count(sent)))?;
+            output::print(&format!(
+                "killed node {leader} after {} records\n",
+                format_count(sent)
+            ))?;
         }
 
         // One at a time, so that every pause shows.
@@ -172,8 +179,9 @@ async fn count_missing(
         for record in consumer.poll(Duration::from_millis(500)).await? {
             let value = record.value.unwrap_or_default();
             let text = String::from_utf8_lossy(&value);
-            let sequence =
-                text.strip_prefix(run_id).and_then(|sequence| sequence.trim().parse::<u64>().ok());
+            let sequence = text
+                .strip_prefix(run_id)
+                .and_then(|sequence| sequence.trim().parse::<u64>().ok());
             seen.extend(sequence);
         }
     }

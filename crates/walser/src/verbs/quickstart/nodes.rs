@@ -54,7 +54,11 @@ impl LocalCluster {
         let has_node =
             |dir: &Path, node_id: u16| env.disk.exists(&dir.join(format!("node-{node_id}")));
         let earlier_dir = Some(PathBuf::from(DEFAULT_DIR)).filter(|dir| has_node(dir, 1));
-        let data_dir = args.data_dir.clone().or(earlier_dir).unwrap_or("./walser-cluster".into());
+        let data_dir = args
+            .data_dir
+            .clone()
+            .or(earlier_dir)
+            .unwrap_or("./walser-cluster".into());
         let count = (1..=9)
             .rfind(|node_id| has_node(&data_dir, *node_id))
             .unwrap_or(0)
@@ -62,7 +66,10 @@ impl LocalCluster {
 
         // The sockets stay open until all are chosen, so that the ports differ.
         let mut sockets = Vec::new();
-        let listen = |port| env.net.listen(SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
+        let listen = |port| {
+            env.net
+                .listen(SocketAddr::from((Ipv4Addr::LOCALHOST, port)))
+        };
         for index in 0..count {
             let port = match args.port.unwrap_or(DEFAULT_PORT) {
                 0 => 0,
@@ -86,7 +93,11 @@ impl LocalCluster {
                 listeners: PrintedListeners::default(),
             });
         }
-        Ok(LocalCluster { env: env.clone(), data_dir, nodes })
+        Ok(LocalCluster {
+            env: env.clone(),
+            data_dir,
+            nodes,
+        })
     }
 
     pub(super) fn count(&self) -> usize {
@@ -95,17 +106,26 @@ impl LocalCluster {
 
     /// The addresses of all brokers, as clients take them.
     pub(super) fn addresses(&self) -> String {
-        self.nodes.iter().map(|node| node.address.to_string()).collect::<Vec<_>>().join(",")
+        self.nodes
+            .iter()
+            .map(|node| node.address.to_string())
+            .collect::<Vec<_>>()
+            .join(",")
     }
 
     /// The address of a console.
     pub(super) fn console(&self) -> Option<&str> {
-        self.nodes.iter().find_map(|node| node.listeners.console.as_deref())
+        self.nodes
+            .iter()
+            .find_map(|node| node.listeners.console.as_deref())
     }
 
     /// Formats example commands that try each protocol on the first broker.
     pub(super) fn examples(&self) -> String {
-        let Some(BrokerProcess { address, listeners, .. }) = self.nodes.first() else {
+        let Some(BrokerProcess {
+            address, listeners, ..
+        }) = self.nodes.first()
+        else {
             return String::new();
         };
         protocols::format_examples(*address, listeners.console.as_deref(), &listeners.others)
@@ -114,11 +134,16 @@ impl LocalCluster {
     /// Starts the brokers that do not run, and waits until they are ready. They start together, because the nodes of an earlier run wait for a majority.
     pub(super) async fn start_all(&mut self) -> Result<(), Failure> {
         let unusable = |error| {
-            let message =
-                format!("{}: {error}; name another with --data-dir", self.data_dir.display());
+            let message = format!(
+                "{}: {error}; name another with --data-dir",
+                self.data_dir.display()
+            );
             Failure::new(FailureKind::DataDir, message)
         };
-        self.env.disk.create_dir_all(&self.data_dir).map_err(unusable)?;
+        self.env
+            .disk
+            .create_dir_all(&self.data_dir)
+            .map_err(unusable)?;
 
         let mut starting = JoinSet::new();
         for index in 0..self.nodes.len() {
@@ -144,7 +169,10 @@ impl LocalCluster {
     /// Starts the process of the broker at `index`, with its log in a file. The returned channel gets the listeners that it prints, once it is ready.
     fn spawn(&mut self, index: usize) -> Result<oneshot::Receiver<PrintedListeners>, Failure> {
         let node_id = index + 1;
-        let log = self.env.disk.open(&self.log_path(index), OpenMode::Create)?;
+        let log = self
+            .env
+            .disk
+            .open(&self.log_path(index), OpenMode::Create)?;
         let log = log.fd().map(|fd| fd.try_clone_to_owned()).transpose()?;
         if let Some(log) = &log {
             rustix::fs::fcntl_setfl(log, rustix::fs::OFlags::APPEND)
@@ -159,7 +187,12 @@ impl LocalCluster {
                 "--port",
                 &self.nodes[index].address.port().to_string(),
             ])
-            .args(["--set", &format!("node.id={node_id}"), "--join", &self.addresses()])
+            .args([
+                "--set",
+                &format!("node.id={node_id}"),
+                "--join",
+                &self.addresses(),
+            ])
             .arg("--data-dir")
             .arg(self.data_dir.join(format!("node-{node_id}")))
             .stdin(Stdio::null())
@@ -171,14 +204,18 @@ impl LocalCluster {
         self.nodes[index].process = Some(process);
         let (ready_sender, ready) = oneshot::channel();
         std::thread::spawn(move || {
-            let lines = output.into_iter().flat_map(|output| BufReader::new(output).lines());
+            let lines = output
+                .into_iter()
+                .flat_map(|output| BufReader::new(output).lines());
             let mut ready_sender = Some(ready_sender);
             let mut listeners = PrintedListeners::default();
 
             // Reads to the end: a broker that cannot print ends.
             for line in lines.map_while(Result::ok) {
                 if let Some(url) = line.strip_prefix("console") {
-                    listeners.console.get_or_insert_with(|| url.trim().to_owned());
+                    listeners
+                        .console
+                        .get_or_insert_with(|| url.trim().to_owned());
                 }
                 listeners.others.extend(ProtocolListener::parse(&line));
                 // The line that begins with "next" is the last one of a start.
@@ -195,10 +232,16 @@ impl LocalCluster {
     /// Builds the failure for a broker that did not start, with the last error in its log file.
     fn start_failure(&self, index: usize) -> Failure {
         let path = self.log_path(index);
-        let log = self.env.disk.read(&path, u64::from(u32::MAX)).unwrap_or_default();
+        let log = self
+            .env
+            .disk
+            .read(&path, u64::from(u32::MAX))
+            .unwrap_or_default();
         let log = String::from_utf8_lossy(&log);
-        let last_error =
-            log.rsplit_once("\nerror: ").map(|(_, rest)| rest).or(log.strip_prefix("error: "));
+        let last_error = log
+            .rsplit_once("\nerror: ")
+            .map(|(_, rest)| rest)
+            .or(log.strip_prefix("error: "));
         Failure::failed(match last_error.and_then(|errors| errors.lines().next()) {
             Some(reason) => format!("broker {} did not start: {reason}", index + 1),
             None => format!("broker {} did not start; see {}", index + 1, path.display()),
@@ -215,7 +258,8 @@ impl LocalCluster {
     }
 
     fn node_mut(&mut self, id: i32) -> Option<&mut BrokerProcess> {
-        self.nodes.get_mut(usize::try_from(id).ok()?.checked_sub(1)?)
+        self.nodes
+            .get_mut(usize::try_from(id).ok()?.checked_sub(1)?)
     }
 
     /// Stops all brokers cleanly, and kills those that take too long.
@@ -228,7 +272,9 @@ impl LocalCluster {
             }
         }
         for node in &mut self.nodes {
-            let Some(mut process) = node.process.take() else { continue };
+            let Some(mut process) = node.process.take() else {
+                continue;
+            };
             let exit = env::blocking(move || {
                 let mut waited = Duration::ZERO;
                 while process.try_wait()?.is_none() {
@@ -250,7 +296,11 @@ impl LocalCluster {
 
 impl Drop for LocalCluster {
     fn drop(&mut self) {
-        for process in self.nodes.iter_mut().filter_map(|node| node.process.as_mut()) {
+        for process in self
+            .nodes
+            .iter_mut()
+            .filter_map(|node| node.process.as_mut())
+        {
             let _ = process.kill();
             let _ = process.wait();
         }
@@ -262,5 +312,7 @@ pub(super) const DEFAULT_DIR: &str = "./walser-data";
 pub(super) const DEFAULT_PORT: u16 = 9092;
 
 pub(super) fn print_console(url: Option<&str>) -> std::io::Result<()> {
-    url.map_or(Ok(()), |url| output::print(&format!("The console is at {url}\n")))
+    url.map_or(Ok(()), |url| {
+        output::print(&format!("The console is at {url}\n"))
+    })
 }

@@ -7,8 +7,11 @@ use std::net::SocketAddr;
 use crate::verbs::start::ProtocolListener;
 
 /// The quickstart's value of the setting `protocols`. `all` alone leaves RabbitMQ's management API off.
-pub(super) const PROTOCOLS_SETTING: &str =
-    if cfg!(all(feature = "amqp", feature = "http")) { "all,amqp-management" } else { "all" };
+pub(super) const PROTOCOLS_SETTING: &str = if cfg!(all(feature = "amqp", feature = "http")) {
+    "all,amqp-management"
+} else {
+    "all"
+};
 
 /// How to try one protocol.
 struct Example {
@@ -97,8 +100,16 @@ pub(super) fn format_examples(
     };
 
     let mut text = String::from("\nTry a protocol:\n");
-    for Example { label, title, client, command } in EXAMPLES {
-        let Some(address) = address_of(label) else { continue };
+    for Example {
+        label,
+        title,
+        client,
+        command,
+    } in EXAMPLES
+    {
+        let Some(address) = address_of(label) else {
+            continue;
+        };
         let command = command
             .replace("HOST", &address.ip().to_string())
             .replace("PORT", &address.port().to_string());

@@ -41,8 +41,10 @@ pub(crate) async fn run(args: &RecoverClusterArgs) -> Result<(), Failure> {
         return Ok(());
     }
 
-    let recovery =
-        OperatorRequest::RecoverCluster { survivors: plan.survivors.clone(), newest: plan.newest };
+    let recovery = OperatorRequest::RecoverCluster {
+        survivors: plan.survivors.clone(),
+        newest: plan.newest,
+    };
     match node.call_broker::<()>(&recovery).await {
         // A node that was waiting ends its connections as soon as it can start.
         Err(failure) if failure.kind != FailureKind::Unreachable => return Err(failure),
@@ -56,7 +58,9 @@ pub(crate) async fn run(args: &RecoverClusterArgs) -> Result<(), Failure> {
         } else {
             "add empty nodes with 'walser start --join'"
         };
-        output::print(&format!("recovered the cluster on {survivors}; {next_step}\n"))?;
+        output::print(&format!(
+            "recovered the cluster on {survivors}; {next_step}\n"
+        ))?;
     }
     Ok(())
 }
@@ -91,7 +95,11 @@ fn risk_rows(plan: &ClusterRecoveryPlan) -> Rows {
         ..
     } in &plan.partitions
     {
-        let delayed_records_warning = if *delays_delivery { DELAYED_RECORDS_WARNING } else { "" };
+        let delayed_records_warning = if *delays_delivery {
+            DELAYED_RECORDS_WARNING
+        } else {
+            ""
+        };
         let risk = match risk {
             DataLossRisk::Nothing => "nothing".to_owned(),
             DataLossRisk::Latest => {
@@ -105,7 +113,12 @@ fn risk_rows(plan: &ClusterRecoveryPlan) -> Rows {
             }
             DataLossRisk::Everything => "all records".to_owned(),
         };
-        rows.push([json!(topic), json!(partition), json!(surviving_replicas), json!(risk)]);
+        rows.push([
+            json!(topic),
+            json!(partition),
+            json!(surviving_replicas),
+            json!(risk),
+        ]);
     }
     rows
 }
@@ -114,16 +127,21 @@ fn risk_rows(plan: &ClusterRecoveryPlan) -> Rows {
 fn format_plan(plan: &ClusterRecoveryPlan) -> String {
     let survivors = format_nodes(&plan.survivors);
     let gone = format_nodes(&plan.gone);
-    let mut text =
-        format!("survivors  {survivors}\ngone       {gone}\n\n{}\n", risk_rows(plan).to_table());
+    let mut text = format!(
+        "survivors  {survivors}\ngone       {gone}\n\n{}\n",
+        risk_rows(plan).to_table()
+    );
     text += &format!(
         "Topics, settings, users and permissions go back to what node {} last heard.\n",
         plan.newest
     );
     text = text + super::TRANSACTION_WARNING + "\n";
 
-    let below_min_isr_count =
-        plan.partitions.iter().filter(|partition| partition.lacks_replicas).count();
+    let below_min_isr_count = plan
+        .partitions
+        .iter()
+        .filter(|partition| partition.lacks_replicas)
+        .count();
     if below_min_isr_count > 0 {
         text += &format!(
             "Partitions that refuse acks=all until more nodes join, for their min.insync.replicas: {below_min_isr_count}.\n"

@@ -13,10 +13,14 @@ use crate::verbs::{confirm_change, connect, topics};
 /// Runs an unclean leader election for partitions without a leader. It elects the node `--node`, or else the replica with the longest log. Prints what each partition may lose, and asks for confirmation first.
 pub(crate) async fn run(args: &RecoverTopicArgs) -> Result<(), Failure> {
     let node = NodeClient::connect(&args.connection).await?;
-    let mut plans: Vec<PartitionRecoveryPlan> =
-        node.call_broker(&OperatorRequest::PlanPartitions { topic: args.name.clone() }).await?;
+    let mut plans: Vec<PartitionRecoveryPlan> = node
+        .call_broker(&OperatorRequest::PlanPartitions {
+            topic: args.name.clone(),
+        })
+        .await?;
     plans.retain(|plan| {
-        args.partition.is_none_or(|partition_index| partition_index == plan.of.partition)
+        args.partition
+            .is_none_or(|partition_index| partition_index == plan.of.partition)
     });
 
     let is_json = args.connection.output == OutputFormat::Json;
@@ -26,7 +30,10 @@ pub(crate) async fn run(args: &RecoverTopicArgs) -> Result<(), Failure> {
     {
         let topic = topics::require_topic(&connect(&args.connection).await?, name).await?;
         if let Some(partition_index) = args.partition.filter(|partition_index| {
-            topic.partitions.iter().all(|partition| partition.id != *partition_index)
+            topic
+                .partitions
+                .iter()
+                .all(|partition| partition.id != *partition_index)
         }) {
             return Err(Failure::not_found(format!(
                 "topic {name} has no partition {partition_index}"
@@ -42,7 +49,13 @@ pub(crate) async fn run(args: &RecoverTopicArgs) -> Result<(), Failure> {
         let leader = requested_leader.or_else(|| plan.choose_leader());
         let loss = match describe_loss(plan, leader, requested_leader) {
             Ok(loss) => {
-                elections.push((plan, LeaderChoice { of: plan.of, leader }));
+                elections.push((
+                    plan,
+                    LeaderChoice {
+                        of: plan.of,
+                        leader,
+                    },
+                ));
                 Some(loss)
             }
             Err(reason) => {
@@ -75,7 +88,10 @@ pub(crate) async fn run(args: &RecoverTopicArgs) -> Result<(), Failure> {
 
     if !elections.is_empty() && confirm_change(&args.consent, "elect these leaders?")? {
         let recovery = broker::admin::RecoverPartitions(
-            elections.iter().map(|(_, election)| election.clone()).collect(),
+            elections
+                .iter()
+                .map(|(_, election)| election.clone())
+                .collect(),
         );
         let errors: Vec<Option<String>> = node.call_admin(recovery).await?;
         let recovered = errors.iter().filter(|error| error.is_none()).count();
@@ -93,16 +109,27 @@ pub(crate) async fn run(args: &RecoverTopicArgs) -> Result<(), Failure> {
 }
 
 fn not_recovered(plan: &PartitionRecoveryPlan, reason: &str) -> Failure {
-    Failure::failed(format!("{}-{} is not recovered: {reason}", plan.topic, plan.of.partition))
+    Failure::failed(format!(
+        "{}-{} is not recovered: {reason}",
+        plan.topic, plan.of.partition
+    ))
 }
 
 /// Describes the state of each replica of a partition, in one line.
 fn describe_replicas(plan: &PartitionRecoveryPlan) -> String {
     let descriptions = plan.replicas.iter().map(|(node, state)| match state {
-        ReplicaState::Holds { last_epoch: ..0, log_end, .. } => {
+        ReplicaState::Holds {
+            last_epoch: ..0,
+            log_end,
+            ..
+        } => {
             format!("{node}: empty at {log_end}")
         }
-        ReplicaState::Holds { last_epoch, log_end, .. } => {
+        ReplicaState::Holds {
+            last_epoch,
+            log_end,
+            ..
+        } => {
             format!("{node}: up to {log_end} in epoch {last_epoch}")
         }
         ReplicaState::Offline => format!("{node}: disk offline"),
@@ -120,7 +147,11 @@ fn describe_loss(
     requested_leader: Option<NodeId>,
 ) -> Result<String, String> {
     let nodes_where = |predicate: fn(&ReplicaState) -> bool| -> Vec<NodeId> {
-        plan.replicas.iter().filter(|(_, state)| predicate(state)).map(|(node, _)| *node).collect()
+        plan.replicas
+            .iter()
+            .filter(|(_, state)| predicate(state))
+            .map(|(node, _)| *node)
+            .collect()
     };
     let unresponsive = nodes_where(|state| *state == ReplicaState::Silent);
     if !unresponsive.is_empty() {
@@ -131,8 +162,9 @@ fn describe_loss(
     }
 
     // Each responding replica comes with its last leader epoch, its log end offset and its high watermark.
-    let Some((node, epoch, log_end, _)) =
-        plan.replica_offsets().find(|(node, ..)| Some(*node) == leader)
+    let Some((node, epoch, log_end, _)) = plan
+        .replica_offsets()
+        .find(|(node, ..)| Some(*node) == leader)
     else {
         return match leader {
             None if plan.is_abandoned() => {
@@ -146,9 +178,17 @@ fn describe_loss(
         };
     };
 
-    let delayed_records_warning = if plan.delays_delivery { DELAYED_RECORDS_WARNING } else { "" };
+    let delayed_records_warning = if plan.delays_delivery {
+        DELAYED_RECORDS_WARNING
+    } else {
+        ""
+    };
     let lost_ranges = plan.records_lost_if_elected(node).map(|(other, offsets)| {
-        format!("acknowledged offsets {} to {} of node {other}", offsets.start, offsets.end - 1)
+        format!(
+            "acknowledged offsets {} to {} of node {other}",
+            offsets.start,
+            offsets.end - 1
+        )
     });
     match lost_ranges.collect::<Vec<_>>().join(", ") {
         lost_offsets if lost_offsets.is_empty() => {}
@@ -166,8 +206,11 @@ fn describe_loss(
     let is_longer = |&(_, other_epoch, other_end, _): &(NodeId, i32, i64, i64)| {
         other_epoch == epoch && other_end > log_end
     };
-    let longer_replicas: Vec<NodeId> =
-        plan.replica_offsets().filter(is_longer).map(|(node, ..)| node).collect();
+    let longer_replicas: Vec<NodeId> = plan
+        .replica_offsets()
+        .filter(is_longer)
+        .map(|(node, ..)| node)
+        .collect();
     let unavailable = nodes_where(|state| !matches!(state, ReplicaState::Holds { .. }));
     let lost = match (longer_replicas.is_empty(), unavailable.is_empty()) {
         (false, _) => format!(
@@ -175,7 +218,10 @@ fn describe_loss(
             format_nodes(&longer_replicas)
         ),
         (true, false) => {
-            format!("records from offset {log_end} on, if {} had any", format_nodes(&unavailable))
+            format!(
+                "records from offset {log_end} on, if {} had any",
+                format_nodes(&unavailable)
+            )
         }
         (true, true) => format!("records from offset {log_end} on, if a lost disk had any"),
     };

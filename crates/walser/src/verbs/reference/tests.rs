@@ -24,7 +24,11 @@ fn committed_pages_are_up_to_date() {
 fn man_pages_name_their_options() {
     let mut command = Cli::command();
     command.build();
-    let topic = command.find_subcommand("topic").unwrap().find_subcommand("create").unwrap();
+    let topic = command
+        .find_subcommand("topic")
+        .unwrap()
+        .find_subcommand("create")
+        .unwrap();
     let page = String::from_utf8(man_page(topic, "walser-topic-create").unwrap()).unwrap();
     assert!(page.contains("replication\\-factor"), "{page}");
 }

@@ -54,13 +54,19 @@ impl SchemaCache {
     /// `None` if there is no such schema, or no registry. A denied or failed call is a failure.
     #[cfg(feature = "export")]
     pub(crate) async fn schema(&self, schema_id: SchemaId) -> Result<Option<Arc<Schema>>, Failure> {
-        Ok(self.get_or_fetch(schema_id).await?.map(|(_, schema)| schema))
+        Ok(self
+            .get_or_fetch(schema_id)
+            .await?
+            .map(|(_, schema)| schema))
     }
 
     /// The subjects that have a schema. Empty if the registry does not tell.
     #[cfg(feature = "export")]
     pub(crate) async fn subjects_using(&self, id: i32) -> Vec<String> {
-        let call = registry::RegistryCall::Uses { id, shown: registry::DeletedFilter::All };
+        let call = registry::RegistryCall::Uses {
+            id,
+            shown: registry::DeletedFilter::All,
+        };
         let uses: Vec<registry::SubjectVersionRef> =
             Box::pin(self.registry.get(call)).await.unwrap_or_default();
         uses.into_iter().map(|usage| usage.subject).collect()
@@ -85,7 +91,11 @@ impl SchemaCache {
         if let Some(cached) = cache.schemas.get(&schema_id) {
             return Ok(Some(cached.clone()));
         }
-        if cache.misses.get(&schema_id).is_some_and(|expiry| !expiry.has_passed()) {
+        if cache
+            .misses
+            .get(&schema_id)
+            .is_some_and(|expiry| !expiry.has_passed())
+        {
             return Ok(None);
         }
 
@@ -110,12 +120,18 @@ impl CacheEntries {
         schema_id: SchemaId,
         bundle: &SchemaWithImports,
     ) -> Result<FetchedSchema, Failure> {
-        let SchemaWithImports { definition, imports } = bundle;
+        let SchemaWithImports {
+            definition,
+            imports,
+        } = bundle;
         let schema = Schema::parse(definition.schema_type, &definition.schema, imports).map_err(
             |error| Failure::failed(format!("schema {schema_id} cannot be read: {error}")),
         )?;
-        let bytes =
-            definition.schema.len() + imports.iter().map(|import| import.text.len()).sum::<usize>();
+        let bytes = definition.schema.len()
+            + imports
+                .iter()
+                .map(|import| import.text.len())
+                .sum::<usize>();
         if self.schemas.len() >= SCHEMAS_MAX || self.text_bytes + bytes > TEXT_BYTES_MAX {
             self.schemas.clear();
             self.text_bytes = 0;

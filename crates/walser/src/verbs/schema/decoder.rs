@@ -37,8 +37,9 @@ impl Decoder {
         args: &DecodeArgs,
     ) -> Result<Decoder, Failure> {
         let is_enabled = args.decode || (!args.raw && std::io::stdout().is_terminal());
-        let schemas =
-            is_enabled.then(|| SchemaCache::open(connection, &args.registry)).transpose()?;
+        let schemas = is_enabled
+            .then(|| SchemaCache::open(connection, &args.registry))
+            .transpose()?;
         Ok(Decoder {
             schemas,
             is_required: args.decode,
@@ -55,10 +56,14 @@ impl Decoder {
         if self.schemas.is_none() {
             return Ok(DecodedRecord::default());
         }
-        let key = self.decode_field(record, RecordSide::Key, record.key.as_deref()).await?;
+        let key = self
+            .decode_field(record, RecordSide::Key, record.key.as_deref())
+            .await?;
         Ok(DecodedRecord {
             key,
-            value: self.decode_field(record, RecordSide::Value, record.value.as_deref()).await?,
+            value: self
+                .decode_field(record, RecordSide::Value, record.value.as_deref())
+                .await?,
         })
     }
 
@@ -69,7 +74,10 @@ impl Decoder {
         side: RecordSide,
         bytes: Option<&[u8]>,
     ) -> Result<Option<DecodedField>, Failure> {
-        let header = record.headers.iter().rfind(|header| header.name == side.schema_id_header());
+        let header = record
+            .headers
+            .iter()
+            .rfind(|header| header.name == side.schema_id_header());
         let id_and_payload = bytes.and_then(|bytes| {
             SchemaId::from_record(bytes, header.and_then(|header| header.value.as_deref()))
         });
@@ -84,7 +92,10 @@ impl Decoder {
             Ok(Some((id, schema))) => match schema.decode_to_text(&payload) {
                 Ok(json) => {
                     let id = id.map_or_else(|| json!(schema_id.to_string()), |id| json!(id));
-                    return Ok(Some(DecodedField { schema_id: id, json }));
+                    return Ok(Some(DecodedField {
+                        schema_id: id,
+                        json,
+                    }));
                 }
                 Err(error) => format!("it does not fit schema {schema_id}: {error}"),
             },

@@ -34,7 +34,11 @@ struct ComparedSchema {
 pub(super) async fn run(args: &DiffArgs) -> Result<(), Failure> {
     let registry = &open_target(&args.target)?;
     let subject = &args.subject;
-    let load_version = async |Version { version, definition, .. }: Version| {
+    let load_version = async |Version {
+                                  version,
+                                  definition,
+                                  ..
+                              }: Version| {
         let name = format!("{subject}:{version}");
         prepare_schema(
             registry,
@@ -50,15 +54,22 @@ pub(super) async fn run(args: &DiffArgs) -> Result<(), Failure> {
         let from_file = file::load_schema_file(registry, path, &args.how).await?;
         let name = path.display().to_string();
         let format = from_file.schema_type.parse()?;
-        let new =
-            prepare_schema(registry, args, name, format, &from_file.schema, &from_file.references)
-                .await?;
+        let new = prepare_schema(
+            registry,
+            args,
+            name,
+            format,
+            &from_file.schema,
+            &from_file.references,
+        )
+        .await?;
         (fetch_version(registry, subject, args.old).await?, new)
     } else {
         let new = fetch_version(registry, subject, args.new).await?;
         let is_deleted_by_version = registry.list_versions(subject).await?;
-        let previous =
-            is_deleted_by_version.range(..new.version).rfind(|(_, is_deleted)| !**is_deleted);
+        let previous = is_deleted_by_version
+            .range(..new.version)
+            .rfind(|(_, is_deleted)| !**is_deleted);
         let old = args
             .old
             .or(previous.map(|(version, _)| VersionSelector::Number(*version)))
@@ -67,9 +78,16 @@ pub(super) async fn run(args: &DiffArgs) -> Result<(), Failure> {
                     "{subject} has only one version; --file compares it with a file"
                 ))
             })?;
-        (fetch_version(registry, subject, Some(old)).await?, load_version(new).await?)
+        (
+            fetch_version(registry, subject, Some(old)).await?,
+            load_version(new).await?,
+        )
     };
-    print_comparison(args.target.connection.output, &load_version(old).await?, &new)
+    print_comparison(
+        args.target.connection.output,
+        &load_version(old).await?,
+        &new,
+    )
 }
 
 /// Parses one of the two schemas with its references, and formats it for the comparison.
@@ -84,10 +102,19 @@ async fn prepare_schema(
     let name = escape_control_chars(&name);
     let schema = Schema::parse(format, text, &registry.fetch_imports(references).await?)
         .map_err(|error| Failure::usage(format!("{name} is no valid {format} schema: {error}")))?;
-    let mut text =
-        pretty_print(format, &if args.how.normalize { schema.normalized() } else { schema.text() });
+    let mut text = pretty_print(
+        format,
+        &if args.how.normalize {
+            schema.normalized()
+        } else {
+            schema.text()
+        },
+    );
     text.extend(references.iter().map(|reference| {
-        format!("uses {}={}:{}\n", reference.name, reference.subject, reference.version)
+        format!(
+            "uses {}={}:{}\n",
+            reference.name, reference.subject, reference.version
+        )
     }));
     Ok(ComparedSchema { name, schema, text })
 }
@@ -112,12 +139,18 @@ fn unified_diff(old: &ComparedSchema, new: &ComparedSchema) -> String {
     for hunk in similar::group_diff_ops(changes.into_inner().into_inner().into_ops(), CONTEXT_LINES)
     {
         text += &format!("{}\n", UnifiedHunkHeader::new(&hunk));
-        for line in hunk.iter().flat_map(|operation| operation.iter_changes(&old_lines, &new_lines))
+        for line in hunk
+            .iter()
+            .flat_map(|operation| operation.iter_changes(&old_lines, &new_lines))
         {
             text += &format!("{}{}", line.tag(), line.value());
         }
     }
-    if text.is_empty() { text } else { format!("--- {}\n+++ {}\n{text}", old.name, new.name) }
+    if text.is_empty() {
+        text
+    } else {
+        format!("--- {}\n+++ {}\n{text}", old.name, new.name)
+    }
 }
 
 /// Prints the difference of the schemas, and whether they are backward and forward compatible.
@@ -128,28 +161,43 @@ fn print_comparison(
 ) -> Result<(), Failure> {
     let diff = unified_diff(old, new);
     let mut value = json!({"old": old.name, "new": new.name, "diff": diff});
-    let mut verdicts = if diff.is_empty() { "no difference\n" } else { "\n" }.to_owned();
+    let mut verdicts = if diff.is_empty() {
+        "no difference\n"
+    } else {
+        "\n"
+    }
+    .to_owned();
     for (direction, reader, writer) in [("backward", new, old), ("forward", old, new)] {
-        let incompatibilities =
-            reader.schema.incompatibilities(&writer.schema, &mut WorkBudget::default());
+        let incompatibilities = reader
+            .schema
+            .incompatibilities(&writer.schema, &mut WorkBudget::default());
         let incompatibilities =
             incompatibilities.map_err(|error| Failure::failed(error.to_string()))?;
         let messages = Vec::from_iter(incompatibilities.iter().map(ToString::to_string));
-        let (yes_or_no, verb) =
-            if incompatibilities.is_empty() { ("yes", "reads") } else { ("no", "cannot read") };
+        let (yes_or_no, verb) = if incompatibilities.is_empty() {
+            ("yes", "reads")
+        } else {
+            ("no", "cannot read")
+        };
         verdicts.push_str(&format!(
             "{direction} compatible: {yes_or_no}, {} {verb} what {} writes\n",
             reader.name, writer.name
         ));
         verdicts.extend(
-            messages.iter().map(|message| format!("  {}\n", escape_control_chars(message))),
+            messages
+                .iter()
+                .map(|message| format!("  {}\n", escape_control_chars(message))),
         );
         value[direction] =
             json!({"is_compatible": incompatibilities.is_empty(), "messages": messages});
     }
 
     if format == OutputFormat::Json || !output::should_use_colour(&std::io::stdout()) {
-        return Ok(output::print_json_or_text(format, &value, &(diff + &verdicts))?);
+        return Ok(output::print_json_or_text(
+            format,
+            &value,
+            &(diff + &verdicts),
+        )?);
     }
 
     for line in diff.lines() {

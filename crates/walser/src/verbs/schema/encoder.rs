@@ -30,17 +30,33 @@ impl Encoder {
     pub(in crate::verbs) async fn new(args: &ProduceArgs) -> Result<Encoder, Failure> {
         let options = &args.encode;
         if options.key_schema.is_some() && !args.json && args.key_separator.is_none() {
-            return Err(Failure::usage("--key-schema needs keys; give --json or --key-separator"));
+            return Err(Failure::usage(
+                "--key-schema needs keys; give --json or --key-separator",
+            ));
         }
 
         let mut encoders = Vec::new();
         for (side, selector, protobuf_message) in [
-            (RecordSide::Key, &options.key_schema, options.key_message.clone()),
-            (RecordSide::Value, &options.value_schema, options.message.clone()),
+            (
+                RecordSide::Key,
+                &options.key_schema,
+                options.key_message.clone(),
+            ),
+            (
+                RecordSide::Value,
+                &options.value_schema,
+                options.message.clone(),
+            ),
         ] {
-            let Some(SubjectVersion { subject, version }) = selector else { continue };
+            let Some(SubjectVersion { subject, version }) = selector else {
+                continue;
+            };
             let registry = super::server::open_registry(&args.connection, &options.registry)?;
-            let subject = if subject.is_empty() { &side.subject(&args.topic) } else { subject };
+            let subject = if subject.is_empty() {
+                &side.subject(&args.topic)
+            } else {
+                subject
+            };
             let registered = super::subjects::fetch_version(&registry, subject, *version).await?;
             let name = format!("{subject}:{}", registered.version);
             let definition = registered.definition;
@@ -67,7 +83,9 @@ impl Encoder {
 
     /// Whether values are encoded with a schema, in which case every line of input holds JSON.
     pub(in crate::verbs) fn encodes_values(&self) -> bool {
-        self.0.iter().any(|encoder| encoder.side == RecordSide::Value)
+        self.0
+            .iter()
+            .any(|encoder| encoder.side == RecordSide::Value)
     }
 
     /// Replaces the JSON in the record's key and value by their schema-encoded form, with the schema id in front. With `--json`, `json_line` is the line that the record was parsed from. Its fields `key_decoded` and `value_decoded`, as `topic consume --decode` prints them, win over the plain ones.
@@ -80,14 +98,21 @@ impl Encoder {
             return Ok(());
         }
 
-        let fields: Option<HashMap<String, &RawValue>> =
-            json_line.map(serde_json::from_str).transpose().map_err(|error| error.to_string())?;
+        let fields: Option<HashMap<String, &RawValue>> = json_line
+            .map(serde_json::from_str)
+            .transpose()
+            .map_err(|error| error.to_string())?;
         for encoder in &self.0 {
             let side = encoder.side.name();
-            let bytes =
-                if encoder.side == RecordSide::Key { &mut record.key } else { &mut record.value };
+            let bytes = if encoder.side == RecordSide::Key {
+                &mut record.key
+            } else {
+                &mut record.value
+            };
             // A record without a key or a value stays so.
-            let Some(raw) = bytes.as_deref() else { continue };
+            let Some(raw) = bytes.as_deref() else {
+                continue;
+            };
             let field = fields
                 .as_ref()
                 .and_then(|fields| fields.get(&format!("{side}_decoded")).or(fields.get(side)));
@@ -103,17 +128,21 @@ impl Encoder {
                 None => {
                     let text = text?;
                     // A key is seldom typed with quotes.
-                    encoder.encode_json(text).or_else(|error| match encoder.side {
-                        RecordSide::Key => {
-                            encoder.encode_json(&Value::from(text).to_string()).map_err(|_| error)
-                        }
-                        RecordSide::Value => Err(error),
-                    })
+                    encoder
+                        .encode_json(text)
+                        .or_else(|error| match encoder.side {
+                            RecordSide::Key => encoder
+                                .encode_json(&Value::from(text).to_string())
+                                .map_err(|_| error),
+                            RecordSide::Value => Err(error),
+                        })
                 }
             };
             *bytes = Some(Bytes::from(encoder.schema_id.prepend_to(&payload?)));
             // Removes an old schema id in a header, because consumers would prefer it to the new one in the payload.
-            record.headers.retain(|header| header.name != encoder.side.schema_id_header());
+            record
+                .headers
+                .retain(|header| header.name != encoder.side.schema_id_header());
         }
         Ok(())
     }
@@ -124,9 +153,14 @@ impl FieldEncoder {
     fn encode_json(&self, json: &str) -> Result<Vec<u8>, String> {
         let side = self.side.name();
         let value: Value = serde_json::from_str(json).map_err(|error| {
-            format!("its {side} is not JSON: {}", error.to_string().replace(" line 1 ", " "))
+            format!(
+                "its {side} is not JSON: {}",
+                error.to_string().replace(" line 1 ", " ")
+            )
         })?;
-        let payload = self.schema.encode_parsed(&value, json, self.protobuf_message.as_deref());
+        let payload = self
+            .schema
+            .encode_parsed(&value, json, self.protobuf_message.as_deref());
         payload.map_err(|error| format!("its {side} does not fit {}: {error}", self.name))
     }
 }

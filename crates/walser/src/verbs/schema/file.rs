@@ -21,7 +21,11 @@ pub(super) async fn load_schema_file(
     file: &Path,
     args: &FileArgs,
 ) -> Result<Submission, Failure> {
-    let name = if file == "-" { "standard input".into() } else { file.to_string_lossy() };
+    let name = if file == "-" {
+        "standard input".into()
+    } else {
+        file.to_string_lossy()
+    };
     let schema = read_schema_text(file).map_err(|error| match error.kind() {
         ErrorKind::NotFound => Failure::not_found(format!("there is no file {name}")),
         ErrorKind::InvalidData => Failure::usage(format!("{name} is no text; save it as UTF-8")),
@@ -31,17 +35,29 @@ pub(super) async fn load_schema_file(
         return Err(Failure::usage(format!("{name} is empty")));
     }
 
-    let format = args.format.or_else(|| guess_format(file, &schema)).ok_or_else(|| {
-        Failure::usage(format!(
-            "{name} could be Avro or JSON Schema; give --type avro or --type json"
-        ))
-    })?;
+    let format = args
+        .format
+        .or_else(|| guess_format(file, &schema))
+        .ok_or_else(|| {
+            Failure::usage(format!(
+                "{name} could be Avro or JSON Schema; give --type avro or --type json"
+            ))
+        })?;
     let mut references = args.reference.clone();
-    for reference in references.iter_mut().filter(|reference| reference.version == -1) {
-        reference.version =
-            super::subjects::fetch_version(registry, &reference.subject, None).await?.version;
+    for reference in references
+        .iter_mut()
+        .filter(|reference| reference.version == -1)
+    {
+        reference.version = super::subjects::fetch_version(registry, &reference.subject, None)
+            .await?
+            .version;
     }
-    Ok(Submission { schema, schema_type: format.to_string(), references, ..Submission::default() })
+    Ok(Submission {
+        schema,
+        schema_type: format.to_string(),
+        references,
+        ..Submission::default()
+    })
 }
 
 /// Reads the text of a schema from a file, or from standard input for `-`. Fails if it is too large.
@@ -51,14 +67,23 @@ fn read_schema_text(file: &Path) -> io::Result<String> {
         if io::stdin().is_terminal() {
             eprintln!("type the schema; Ctrl-D ends it");
         }
-        io::stdin().take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
+        io::stdin()
+            .take(FILE_BYTES_MAX + 1)
+            .read_to_end(&mut bytes)?;
     } else {
-        #[expect(clippy::disallowed_methods, reason = "it can be a pipe, as in <(git show ...)")]
-        std::fs::File::open(file)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "it can be a pipe, as in <(git show ...)"
+        )]
+        std::fs::File::open(file)?
+            .take(FILE_BYTES_MAX + 1)
+            .read_to_end(&mut bytes)?;
     }
 
     if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(io::Error::other(format!("a schema has at most {TEXT_BYTES_MAX} bytes")));
+        return Err(io::Error::other(format!(
+            "a schema has at most {TEXT_BYTES_MAX} bytes"
+        )));
     }
     io::read_to_string(decode_text(bytes.as_slice())?)
 }
@@ -66,7 +91,12 @@ fn read_schema_text(file: &Path) -> io::Result<String> {
 /// Guesses the language of a schema from its file's extension and its text. `None` for a text such as `{"type": "string"}`, which is
 /// valid as Avro and as JSON Schema. Both use `.json`.
 fn guess_format(file: &Path, text: &str) -> Option<Format> {
-    match file.extension().unwrap_or_default().to_ascii_lowercase().to_str() {
+    match file
+        .extension()
+        .unwrap_or_default()
+        .to_ascii_lowercase()
+        .to_str()
+    {
         Some("avsc" | "avro") => return Some(Format::Avro),
         Some("proto") => return Some(Format::Protobuf),
         _ => {}
@@ -109,7 +139,11 @@ mod tests {
             ("-", r#"{"$schema": "x", "type": "array"}"#, Some(Json)),
             ("-", "// {\nmessage M {}", Some(Protobuf)),
         ] {
-            assert_eq!(super::guess_format(file.as_ref(), text), format, "{file}: {text}");
+            assert_eq!(
+                super::guess_format(file.as_ref(), text),
+                format,
+                "{file}: {text}"
+            );
         }
     }
 }

@@ -30,8 +30,11 @@ pub(super) async fn run(args: &ImportArgs) -> Result<(), Failure> {
     let source = server::RegistryClient::for_url(&env::Env::system(), "--from", &source)?;
     let target = open_target(&args.target)?;
     let (contents, last_id) = read_registry(&source, &args.skip).await?;
-    let rule_set_policy =
-        if args.without_rules { RuleSetPolicy::Drop } else { RuleSetPolicy::Reject };
+    let rule_set_policy = if args.without_rules {
+        RuleSetPolicy::Drop
+    } else {
+        RuleSetPolicy::Reject
+    };
     let plan = ImportPlan::build(&contents, &target, rule_set_policy).await?;
     for note in &plan.notes {
         eprintln!("{}", escape_control_chars(note));
@@ -47,7 +50,9 @@ pub(super) async fn run(args: &ImportArgs) -> Result<(), Failure> {
         // Walser's own registry reserves all ids of the source, because records may name ids that are not copied, or not yet.
         if target.is_walser() {
             target
-                .get::<Value>(RegistryCall::Reserve { id: last_id.max(args.last_id.unwrap_or(0)) })
+                .get::<Value>(RegistryCall::Reserve {
+                    id: last_id.max(args.last_id.unwrap_or(0)),
+                })
                 .await?;
         }
 
@@ -100,10 +105,17 @@ fn print_summary(
     let mut text = String::from_iter(
         listed_steps.map(|step| format!("would {}\n", escape_control_chars(&step.to_string()))),
     );
-    let [copy_label, delete_label] =
-        if args.dry_run { ["to copy", "to soft-delete"] } else { ["copied", "soft-deleted"] };
+    let [copy_label, delete_label] = if args.dry_run {
+        ["to copy", "to soft-delete"]
+    } else {
+        ["copied", "soft-deleted"]
+    };
     text.push_str(&format!(
         "subjects: {subjects}, versions: {versions}, {copy_label}: {copied}, {delete_label}: {deleted}, changed levels: {levels}\n"
     ));
-    Ok(output::print_json_or_text(args.target.connection.output, &value, &text)?)
+    Ok(output::print_json_or_text(
+        args.target.connection.output,
+        &value,
+        &text,
+    )?)
 }

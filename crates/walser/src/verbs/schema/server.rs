@@ -31,8 +31,16 @@ pub(super) fn open_registry(
             registry_access("--registry", url, args.registry_user.as_deref(), ca, cert),
         )
     };
-    if let Some(url) = args.registry.as_deref().filter(|url| !url.trim().is_empty()) {
-        return Ok(RegistryClient::for_url(&env, "--registry", &access_to(url)?)?);
+    if let Some(url) = args
+        .registry
+        .as_deref()
+        .filter(|url| !url.trim().is_empty())
+    {
+        return Ok(RegistryClient::for_url(
+            &env,
+            "--registry",
+            &access_to(url)?,
+        )?);
     }
 
     let connection = connection.clone();
@@ -58,8 +66,16 @@ pub(super) fn merge_file_credentials(
 
     let file_access = file.registry(&Env::system())?.unwrap_or_default();
     let tls = TlsSettings {
-        truststore: access.tls.truststore.clone().or(file_access.tls.truststore.clone()),
-        keystore: access.tls.keystore.clone().or(file_access.tls.keystore.clone()),
+        truststore: access
+            .tls
+            .truststore
+            .clone()
+            .or(file_access.tls.truststore.clone()),
+        keystore: access
+            .tls
+            .keystore
+            .clone()
+            .or(file_access.tls.keystore.clone()),
         ..file_access.tls.clone()
     };
     let has_credentials =

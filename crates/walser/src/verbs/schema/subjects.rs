@@ -27,10 +27,17 @@ pub(super) async fn fetch_version(
     which: Option<VersionSelector>,
 ) -> Result<Version, Failure> {
     let which = which.unwrap_or(VersionSelector::Latest);
-    let visibility =
-        if which == VersionSelector::Latest { DeletedFilter::Live } else { DeletedFilter::All };
+    let visibility = if which == VersionSelector::Latest {
+        DeletedFilter::Live
+    } else {
+        DeletedFilter::All
+    };
     match registry
-        .call(RegistryCall::Version { subject: subject.to_owned(), which, shown: visibility })
+        .call(RegistryCall::Version {
+            subject: subject.to_owned(),
+            which,
+            shown: visibility,
+        })
         .await?
     {
         Err(error) if error.error_code == RegistryErrorCode::NO_SUBJECT => {
@@ -43,12 +50,19 @@ pub(super) async fn fetch_version(
 /// Builds the failure for a subject that does not exist. It suggests the subject of a topic with that name, one whose name only looks like `SUBJECT:VERSION`, or a similar one.
 pub(super) async fn unknown_subject(registry: &RegistryClient, subject: &str) -> Failure {
     // This is only a hint, so a failure to list the subjects does not matter.
-    let call = RegistryCall::Subjects { prefix: String::new(), shown: DeletedFilter::Live };
+    let call = RegistryCall::Subjects {
+        prefix: String::new(),
+        shown: DeletedFilter::Live,
+    };
     let names: Vec<String> = registry.get(call).await.unwrap_or_default();
     let names = names.iter().map(String::as_str);
-    let value_subject = names.clone().find(|name| name.strip_suffix("-value") == Some(subject));
-    let has_colon_suffix =
-        |name: &&str| name.rsplit_once(':').is_some_and(|(stem, _)| stem == subject);
+    let value_subject = names
+        .clone()
+        .find(|name| name.strip_suffix("-value") == Some(subject));
+    let has_colon_suffix = |name: &&str| {
+        name.rsplit_once(':')
+            .is_some_and(|(stem, _)| stem == subject)
+    };
 
     if let Some(full_name) = names.clone().find(has_colon_suffix) {
         return Failure::not_found(format!(
@@ -56,10 +70,14 @@ pub(super) async fn unknown_subject(registry: &RegistryClient, subject: &str) ->
         ));
     }
 
-    Failure::not_found(match value_subject.or_else(|| suggestions::most_similar(subject, names)) {
-        Some(other) => format!("there is no subject '{subject}'; did you mean '{other}'?"),
-        None => {
-            format!("there is no subject '{subject}'; 'walser schema list' lists the existing ones")
-        }
-    })
+    Failure::not_found(
+        match value_subject.or_else(|| suggestions::most_similar(subject, names)) {
+            Some(other) => format!("there is no subject '{subject}'; did you mean '{other}'?"),
+            None => {
+                format!(
+                    "there is no subject '{subject}'; 'walser schema list' lists the existing ones"
+                )
+            }
+        },
+    )
 }

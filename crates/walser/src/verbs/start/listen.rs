@@ -37,13 +37,18 @@ pub(super) fn listener_from_flags(
         None if (args.secure || has_token) && !is_configured => "127.0.0.1",
         None => return Ok(None),
     };
-    let address =
-        if address.parse::<Ipv6Addr>().is_ok() { &format!("[{address}]") } else { address };
+    let address = if address.parse::<Ipv6Addr>().is_ok() {
+        &format!("[{address}]")
+    } else {
+        address
+    };
     let parsed = Listener::parse(&format!("PLAINTEXT://{address}"))
         .or_else(|| Listener::parse(&format!("PLAINTEXT://{address}:9092")));
     // A host that is a number is a port that the user has given without a host.
     let Some(mut listener) = parsed.filter(|listener| listener.host.parse::<u16>().is_err()) else {
-        return Err(Failure::usage(format!("--listen takes HOST or HOST:PORT, not '{address}'")));
+        return Err(Failure::usage(format!(
+            "--listen takes HOST or HOST:PORT, not '{address}'"
+        )));
     };
     if args.secure || has_token || !(args.insecure || listener.is_loopback()) {
         listener.name = "SASL_SSL".to_owned();
@@ -69,7 +74,11 @@ pub(super) fn format_login_help(config: &BrokerConfig, running: &RunningNode) ->
         .is_some_and(|listener| listener.uses_cluster_ca() && listener.protocol.has_sasl())
     {
         let ca_file = SecurityDir::in_data_dir(&config.metadata_log_dir).trusted_cas_file();
-        let ca_file = ca_file.canonicalize().unwrap_or(ca_file).display().to_string();
+        let ca_file = ca_file
+            .canonicalize()
+            .unwrap_or(ca_file)
+            .display()
+            .to_string();
         let quoted = |text: &str| format!("'{}'", text.replace('\'', r"'\''"));
         text += &format!(
             "clients    SASL_SSL with SCRAM-SHA-512; they have to trust {ca_file}\n\

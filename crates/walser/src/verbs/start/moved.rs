@@ -5,17 +5,24 @@ use walser::serve::RunningNode;
 
 /// Formats a warning line for each protocol whose default port was in use, so that its first listener has taken another one.
 pub(crate) fn format_port_warnings(config: &BrokerConfig, running: &RunningNode) -> String {
-    let console_port = running.console_urls.first().and_then(|url| port_of_url(url));
+    let console_port = running
+        .console_urls
+        .first()
+        .and_then(|url| port_of_url(url));
     let mut ports = Vec::from_iter(console_port.map(|port| (Protocol::HTTP, port)));
     ports.extend(
-        running.listeners().iter().map(|listener| (listener.protocol, listener.address.port())),
+        running
+            .listeners()
+            .iter()
+            .map(|listener| (listener.protocol, listener.address.port())),
     );
     ports.dedup_by_key(|(protocol, _)| *protocol);
 
     let mut lines = String::new();
     for (protocol, port) in ports {
-        let default_port =
-            config.derived_listener(protocol).map_or(protocol.port, |(listener, _)| listener.port);
+        let default_port = config
+            .derived_listener(protocol)
+            .map_or(protocol.port, |(listener, _)| listener.port);
         if port != default_port && !config.has_listeners_of(protocol) {
             let name = protocol.name;
             lines +=

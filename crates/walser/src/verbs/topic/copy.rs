@@ -22,28 +22,42 @@ use crate::verbs::{config, connect};
 
 const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
 /// Without these settings, a new target could reject or expire records that the source keeps.
-const INHERITED_SETTINGS: [&str; 4] =
-    ["cleanup.policy", "retention.ms", "retention.bytes", MAX_MESSAGE_BYTES];
+const INHERITED_SETTINGS: [&str; 4] = [
+    "cleanup.policy",
+    "retention.ms",
+    "retention.bytes",
+    MAX_MESSAGE_BYTES,
+];
 
 /// Copies a range of a topic's committed records to another topic, in this cluster or in `--target-server`.
 pub(super) async fn run(args: &CopyArgs) -> Result<(), Failure> {
     let cluster = connect(&args.connection).await?;
     let target_cluster = match args.target_server.clone() {
         Some(bootstrap_server) => {
-            let credentials =
-                Credentials { command_config: args.target_config.clone(), ..Default::default() };
-            connect(&ConnectionArgs { bootstrap_server, credentials, ..args.connection.clone() })
-                .await?
+            let credentials = Credentials {
+                command_config: args.target_config.clone(),
+                ..Default::default()
+            };
+            connect(&ConnectionArgs {
+                bootstrap_server,
+                credentials,
+                ..args.connection.clone()
+            })
+            .await?
         }
         None => cluster.clone(),
     };
     if args.source == args.target && cluster.info().cluster_id == target_cluster.info().cluster_id {
-        return Err(Failure::usage("source and target are the same topic; name another target"));
+        return Err(Failure::usage(
+            "source and target are the same topic; name another target",
+        ));
     }
 
     let source = require_topic(&cluster, &args.source).await?;
-    if let Some(partition_index) =
-        args.partition.iter().find(|index| source.partition(**index).is_none())
+    if let Some(partition_index) = args
+        .partition
+        .iter()
+        .find(|index| source.partition(**index).is_none())
     {
         return Err(Failure::not_found(format!(
             "{} has no partition {partition_index}",
@@ -58,11 +72,19 @@ pub(super) async fn run(args: &CopyArgs) -> Result<(), Failure> {
     let isolation = Isolation::ReadCommitted;
 
     // If retention deletes records before they are read, the copy fails instead of having a gap.
-    let options = ConsumerOptions { isolation, reset: OffsetReset::Fail, ..Default::default() };
+    let options = ConsumerOptions {
+        isolation,
+        reset: OffsetReset::Fail,
+        ..Default::default()
+    };
     let mut reader = RangeReader::new(&cluster, options);
-    let offset_ranges =
-        ranges::resolve_ranges(&cluster, isolation, &topic_partitions, args.from..args.before)
-            .await?;
+    let offset_ranges = ranges::resolve_ranges(
+        &cluster,
+        isolation,
+        &topic_partitions,
+        args.from..args.before,
+    )
+    .await?;
     reader.assign(offset_ranges).await?;
 
     let target = if args.dry_run {
@@ -72,13 +94,19 @@ pub(super) async fn run(args: &CopyArgs) -> Result<(), Failure> {
     };
     let mut copied = 0;
     if let Err(mut failure) = copy_records(args, reader, target, &mut copied).await {
-        failure
-            .messages
-            .push(format!("the copy is incomplete after {} records", format_count(copied)));
+        failure.messages.push(format!(
+            "the copy is incomplete after {} records",
+            format_count(copied)
+        ));
         return Err(failure);
     }
 
-    let CopyArgs { source, target, dry_run, .. } = args;
+    let CopyArgs {
+        source,
+        target,
+        dry_run,
+        ..
+    } = args;
     match args.connection.output {
         OutputFormat::Json => output::print_json(
             &json!({ "source": source, "target": target, "records": copied, "dry_run": dry_run }),
@@ -147,8 +175,10 @@ impl TargetTopic {
             config::fetch_topic_setting(target_cluster, &[&args.target], MAX_MESSAGE_BYTES)
                 .await
                 .unwrap_or_default();
-        let limit =
-            limits.get(&args.target).and_then(|limit| limit.parse().ok()).unwrap_or(usize::MAX);
+        let limit = limits
+            .get(&args.target)
+            .and_then(|limit| limit.parse().ok())
+            .unwrap_or(usize::MAX);
         let options = ProducerOptions {
             codec: args.compression,
             batch_bytes: defaults.batch_bytes.min(limit / 2),
@@ -168,12 +198,31 @@ impl TargetTopic {
     async fn append(&self, records: Vec<ConsumedRecord>, copied: &mut u64) -> Result<(), Failure> {
         let mut deliveries = Vec::with_capacity(records.len());
         let mut result = Ok(());
-        for ConsumedRecord { partition, timestamp, key, value, headers, .. } in records {
+        for ConsumedRecord {
+            partition,
+            timestamp,
+            key,
+            value,
+            headers,
+            ..
+        } in records
+        {
             let topic = self.name.clone();
             let timestamp = Some(timestamp);
             let partition = self.keeps_partitions.then_some(partition);
-            let record = NewRecord { topic, partition, timestamp, key, value, headers };
-            result = self.producer.send(record).await.map(|delivery| deliveries.push(delivery));
+            let record = NewRecord {
+                topic,
+                partition,
+                timestamp,
+                key,
+                value,
+                headers,
+            };
+            result = self
+                .producer
+                .send(record)
+                .await
+                .map(|delivery| deliveries.push(delivery));
             if result.is_err() {
                 break;
             }
@@ -193,8 +242,9 @@ async fn new_topic_like(
     name: &str,
 ) -> Result<NewTopic, Failure> {
     let resource = ConfigResource::topic(&*source.name);
-    let settings =
-        Admin::new(cluster).describe_configs(&resource, Some(&INHERITED_SETTINGS)).await?;
+    let settings = Admin::new(cluster)
+        .describe_configs(&resource, Some(&INHERITED_SETTINGS))
+        .await?;
     Ok(NewTopic {
         name: name.to_owned(),
         partitions: i32::try_from(source.partitions.len()).ok(),

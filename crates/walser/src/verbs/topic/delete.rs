@@ -21,11 +21,18 @@ pub(super) async fn run(args: &DeleteTopicsArgs) -> Result<(), Failure> {
     let cluster = connect(&args.connection).await?;
     let names = match &args.prefix {
         Some(prefix) => topics_with_prefix(&cluster, prefix).await?,
-        None => crate::verbs::topics::split_names(&args.names).map(str::to_owned).collect(),
+        None => crate::verbs::topics::split_names(&args.names)
+            .map(str::to_owned)
+            .collect(),
     };
     let backlogs = Backlogs::fetch_all(&args.connection)
         .await
-        .filter(|backlog| backlog.topic.as_ref().is_some_and(|topic| names.contains(topic)));
+        .filter(|backlog| {
+            backlog
+                .topic
+                .as_ref()
+                .is_some_and(|topic| names.contains(topic))
+        });
     backlogs.warn(LOSS_WARNING);
     let dead_letter_warnings = dead_letter_losses(&args.connection, &names).await;
     let drops_dead_letters = !dead_letter_warnings.is_empty();
@@ -62,9 +69,9 @@ async fn dead_letter_losses(connection: &ConnectionArgs, names: &[String]) -> Ve
         _ if name == dead_letters::LEDGER_TOPIC => Some(format!(
             "without {name}, all redriven and discarded dead letters are open again, and a redrive repeats them"
         )),
-        Some(count) => {
-            Some(format!("{name} has {count} open dead letters, which can no longer be redriven"))
-        }
+        Some(count) => Some(format!(
+            "{name} has {count} open dead letters, which can no longer be redriven"
+        )),
         None => None,
     };
     names.iter().filter_map(loss).collect()
@@ -75,7 +82,9 @@ async fn topics_with_prefix(cluster: &Cluster, prefix: &str) -> Result<Vec<Strin
     let mut topics = cluster.topics().await?;
     topics.retain(|topic| !topic.is_internal && topic.name.starts_with(prefix));
     if topics.is_empty() {
-        return Err(Failure::not_found(format!("no topic begins with '{prefix}'")));
+        return Err(Failure::not_found(format!(
+            "no topic begins with '{prefix}'"
+        )));
     }
     Ok(topics.iter().map(|topic| topic.name.to_string()).collect())
 }
@@ -92,8 +101,15 @@ async fn print_dry_run(
         topics::require_topic(cluster, name).await?;
         text.push_str(&format!("would delete topic {name}\n"));
     }
-    for queue in backlogs.items.iter().filter(|backlog| backlog.kind.ends_with("queue")) {
-        text.push_str(&format!("would delete queue {}\n", queue.reader.escape_debug()));
+    for queue in backlogs
+        .items
+        .iter()
+        .filter(|backlog| backlog.kind.ends_with("queue"))
+    {
+        text.push_str(&format!(
+            "would delete queue {}\n",
+            queue.reader.escape_debug()
+        ));
     }
 
     let mut document = json!({ "would_delete": names });
@@ -112,7 +128,9 @@ fn confirm_deletion(names: &[String]) -> Result<(), Failure> {
     ))? {
         Some(true) => Ok(()),
         Some(false) => Err(Failure::failed("nothing was deleted")),
-        None => Err(Failure::usage("nothing was deleted; give --yes to delete the topics above")),
+        None => Err(Failure::usage(
+            "nothing was deleted; give --yes to delete the topics above",
+        )),
     }
 }
 
@@ -125,8 +143,10 @@ pub(crate) fn print_deleted(
     match format {
         OutputFormat::Json => output::print_json(&json!({ "deleted": names })),
         OutputFormat::Table => {
-            let lines: Vec<String> =
-                names.iter().map(|name| format!("deleted {kind} {name}\n")).collect();
+            let lines: Vec<String> = names
+                .iter()
+                .map(|name| format!("deleted {kind} {name}\n"))
+                .collect();
             output::print(&lines.concat())
         }
     }

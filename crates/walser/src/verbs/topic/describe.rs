@@ -88,9 +88,14 @@ async fn describe_topic(
         Ok(topic) => topic,
         Err(error) => return Err(suggestions::suggest_similar_topic(cluster, error).await),
     };
-    let entries = admin.describe_configs(&ConfigResource::topic(name), None).await?;
+    let entries = admin
+        .describe_configs(&ConfigResource::topic(name), None)
+        .await?;
     let setting = |key: &str| {
-        entries.iter().find(|entry| entry.name == key).and_then(|entry| entry.value.clone())
+        entries
+            .iter()
+            .find(|entry| entry.name == key)
+            .and_then(|entry| entry.value.clone())
     };
     let durability = setting("durability");
     let flush_limit = |key: &str| setting(key).unwrap_or_default();
@@ -111,8 +116,16 @@ async fn describe_topic(
         starts = try_list_offsets(&admin, &topic, OffsetSpec::Earliest).await;
     }
     let ends = try_list_offsets(&admin, &topic, OffsetSpec::Latest).await;
-    let columns =
-        &["partition", "state", "leader", "replicas", "in sync", "start", "end", "records"];
+    let columns = &[
+        "partition",
+        "state",
+        "leader",
+        "replicas",
+        "in sync",
+        "start",
+        "end",
+        "records",
+    ];
 
     let mut partitions = Rows::new(columns);
     let mut not_online = Vec::new();
@@ -183,10 +196,16 @@ async fn describe_topic(
 /// Returns a note, with its partition index, for each replica whose node has left the cluster. Such a replica stays listed until another node can take its place.
 async fn notes_on_removed_replicas(admin: &Admin, topic: &Topic) -> Vec<(i32, String)> {
     // A replica on a removed node is not in sync, so a full ISR saves the request.
-    if topic.partitions.iter().all(|partition| partition.isr.len() == partition.replicas.len()) {
+    if topic
+        .partitions
+        .iter()
+        .all(|partition| partition.isr.len() == partition.replicas.len())
+    {
         return Vec::new();
     }
-    let Ok(cluster) = admin.describe_nodes().await else { return Vec::new() };
+    let Ok(cluster) = admin.describe_nodes().await else {
+        return Vec::new();
+    };
 
     let mut notes = Vec::new();
     for partition in &topic.partitions {
@@ -222,10 +241,18 @@ async fn try_list_offsets(
 ) -> Vec<Result<Option<i64>, ClientError>> {
     let topic_partition =
         |partition: &Partition| TopicPartition::new(topic.name.clone(), partition.id);
-    let queries: Vec<_> =
-        topic.partitions.iter().map(|partition| (topic_partition(partition), spec)).collect();
-    let results = admin.try_list_offsets(Isolation::ReadUncommitted, &queries).await;
-    results.into_iter().map(|listed| Ok(listed?.offset.map(|offset| offset.0))).collect()
+    let queries: Vec<_> = topic
+        .partitions
+        .iter()
+        .map(|partition| (topic_partition(partition), spec))
+        .collect();
+    let results = admin
+        .try_list_offsets(Isolation::ReadUncommitted, &queries)
+        .await;
+    results
+        .into_iter()
+        .map(|listed| Ok(listed?.offset.map(|offset| offset.0)))
+        .collect()
 }
 
 /// Explains why a partition is not online. Names the failed log directory among `dirs` if there is one, and otherwise quotes the broker's `offset_error`.
@@ -242,28 +269,48 @@ fn explain_not_online(
         let is_this_partition = |topic_partition: &TopicPartition| {
             topic_partition.topic == topic.name && topic_partition.partition == partition.id
         };
-        dir.replicas.iter().any(|replica| is_this_partition(&replica.topic_partition))
+        dir.replicas
+            .iter()
+            .any(|replica| is_this_partition(&replica.topic_partition))
     };
 
     // A directory that failed while running still lists its replicas. A missing one does not.
     let failed_dirs: Vec<&LogDir> = dirs.iter().filter(is_failed_at_replica).collect();
-    let dirs_with_partition =
-        failed_dirs.iter().filter(|dir| has_this_partition(dir)).copied().collect::<Vec<_>>();
-    let missing_dirs =
-        failed_dirs.iter().filter(|dir| dir.replicas.is_empty()).copied().collect::<Vec<_>>();
-    let suspects = if dirs_with_partition.is_empty() { missing_dirs } else { dirs_with_partition };
-    let paths: Vec<String> =
-        suspects.iter().map(|dir| format!("{} of broker {}", dir.path, dir.broker)).collect();
+    let dirs_with_partition = failed_dirs
+        .iter()
+        .filter(|dir| has_this_partition(dir))
+        .copied()
+        .collect::<Vec<_>>();
+    let missing_dirs = failed_dirs
+        .iter()
+        .filter(|dir| dir.replicas.is_empty())
+        .copied()
+        .collect::<Vec<_>>();
+    let suspects = if dirs_with_partition.is_empty() {
+        missing_dirs
+    } else {
+        dirs_with_partition
+    };
+    let paths: Vec<String> = suspects
+        .iter()
+        .map(|dir| format!("{} of broker {}", dir.path, dir.broker))
+        .collect();
     let effect = match state {
         PartitionState::ReadOnly => "it takes no records until the broker is restarted",
         PartitionState::Offline | PartitionState::Online => "it can be neither read nor written",
     };
     if paths.is_empty() {
-        let cause = offset_error.map(|error| format!(": {error}")).unwrap_or_default();
+        let cause = offset_error
+            .map(|error| format!(": {error}"))
+            .unwrap_or_default();
         return format!("{effect}{cause}");
     }
 
-    let verb = if let [_] = paths.as_slice() { "failed" } else { "failed, one of which has it" };
+    let verb = if let [_] = paths.as_slice() {
+        "failed"
+    } else {
+        "failed, one of which has it"
+    };
     format!(
         "{effect}: log directory {} {verb}; the broker's log says why, and how to come back",
         paths.join(", ")
@@ -307,12 +354,21 @@ impl TopicDescription {
         }
         if let Some(mirror) = &self.mirror {
             let mirror = output::escape_control_chars(mirror);
-            text.push_str(&format!("mirror      {mirror}; read-only until its promotion\n"));
+            text.push_str(&format!(
+                "mirror      {mirror}; read-only until its promotion\n"
+            ));
         }
 
-        let settings: Vec<String> =
-            self.settings.iter().map(|(key, value)| format!("{key}={value}")).collect();
-        let settings = if settings.is_empty() { "all default".into() } else { settings.join(" ") };
+        let settings: Vec<String> = self
+            .settings
+            .iter()
+            .map(|(key, value)| format!("{key}={value}"))
+            .collect();
+        let settings = if settings.is_empty() {
+            "all default".into()
+        } else {
+            settings.join(" ")
+        };
         text.push_str(&format!("settings    {settings}\n"));
         for line in self.backlogs.lines() {
             text.push_str(&format!("read by     {line}\n"));

@@ -18,14 +18,26 @@ pub(super) async fn run(args: &TrimArgs) -> Result<(), Failure> {
     let cluster = connect(&args.connection).await?;
     let topic = require_topic(&cluster, &args.name).await?;
     if topic.is_internal {
-        return Err(Failure::usage(format!("the topic '{}' belongs to the broker", args.name)));
+        return Err(Failure::usage(format!(
+            "the topic '{}' belongs to the broker",
+            args.name
+        )));
     }
 
     let admin = Admin::new(&cluster);
     let resource = ConfigResource::topic(&args.name);
     // The permission to trim does not include the permission to see settings.
-    let settings = admin.describe_configs(&resource, None).await.unwrap_or_default();
-    let setting = |name| settings.iter().find(|entry| entry.name == name)?.value.as_deref();
+    let settings = admin
+        .describe_configs(&resource, None)
+        .await
+        .unwrap_or_default();
+    let setting = |name| {
+        settings
+            .iter()
+            .find(|entry| entry.name == name)?
+            .value
+            .as_deref()
+    };
 
     if setting("cleanup.policy").is_some_and(|policy| !policy.contains("delete")) {
         return Err(Failure::usage(format!(
@@ -38,7 +50,9 @@ pub(super) async fn run(args: &TrimArgs) -> Result<(), Failure> {
     let before = args.before.unwrap_or(Position::End);
     if matches!(before, Position::Time(time) if time.as_millisecond() > cluster.env().clock.wall_ms())
     {
-        return Err(Failure::usage("that time is in the future; for all records, give --all"));
+        return Err(Failure::usage(
+            "that time is in the future; for all records, give --all",
+        ));
     }
 
     let plan = ranges::resolve_ranges(
@@ -58,7 +72,10 @@ pub(super) async fn run(args: &TrimArgs) -> Result<(), Failure> {
         )));
     }
 
-    let count = plan.values().map(|range| (range.end - range.start).unsigned_abs()).sum();
+    let count = plan
+        .values()
+        .map(|range| (range.end - range.start).unsigned_abs())
+        .sum();
     let rows = plan_rows(&plan);
     if args.connection.output == OutputFormat::Table {
         output::print(&rows.to_table())?;
@@ -85,8 +102,10 @@ pub(super) async fn run(args: &TrimArgs) -> Result<(), Failure> {
 
     if count == 0 {
         eprintln!("there is nothing to delete");
-    } else if confirm_change(&args.consent, &format!("delete {} for good?", describe_count(count)))?
-    {
+    } else if confirm_change(
+        &args.consent,
+        &format!("delete {} for good?", describe_count(count)),
+    )? {
         let mut deleted = 0;
         let mut failures = Vec::new();
         for (topic_partition, range) in plan.iter().filter(|(_, range)| !range.is_empty()) {
@@ -116,7 +135,12 @@ fn plan_rows(plan: &OffsetRanges) -> Rows {
     for (topic_partition, range) in plan {
         let start = range.start.0;
         let end = range.end.0;
-        rows.push([json!(topic_partition.partition), json!(start), json!(end), json!(end - start)]);
+        rows.push([
+            json!(topic_partition.partition),
+            json!(start),
+            json!(end),
+            json!(end - start),
+        ]);
     }
     rows
 }

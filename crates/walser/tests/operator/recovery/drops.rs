@@ -9,12 +9,18 @@ const QUICK: &str = "log.retention.check.interval.ms=200";
 #[track_caller]
 fn until_counted(fleet: &Fleet, reader: &str, reason: &str, count: u64) {
     let series = format!(r#"walser_{reader}_dropped_total{{reason="{reason}"}}"#);
-    until(&format!("{series} is {count}"), || metric(fleet, &[1], &series) >= count);
+    until(&format!("{series} is {count}"), || {
+        metric(fleet, &[1], &series) >= count
+    });
     assert_eq!(metric(fleet, &[1], &series), count, "{series}");
 }
 
 fn until_empty(fleet: &Fleet, topic: &str) {
-    until("retention", || fleet.out(1, &format!("topic consume {topic} --from start")).is_empty());
+    until("retention", || {
+        fleet
+            .out(1, &format!("topic consume {topic} --from start"))
+            .is_empty()
+    });
 }
 
 #[test]
@@ -71,10 +77,20 @@ fn compaction_counts_what_it_takes() {
     let fleet = cluster(1, &[QUICK, "log.cleaner.backoff.ms=100"]);
     let compacted =
         "cleanup.policy=compact --config segment.ms=50 --config min.cleanable.dirty.ratio=0";
-    fleet.out(1, &format!("topic create t --partitions 1 --config {compacted}"));
+    fleet.out(
+        1,
+        &format!("topic create t --partitions 1 --config {compacted}"),
+    );
     fleet.out(1, "amqp queue declare t");
-    assert_eq!(fleet.run_with(1, "topic produce t -k =", "k=0\nk=1\nk=2\n").code, 0);
-    until("compaction", || fleet.out(1, "topic consume t --from start").lines().count() == 1);
+    assert_eq!(
+        fleet
+            .run_with(1, "topic produce t -k =", "k=0\nk=1\nk=2\n")
+            .code,
+        0
+    );
+    until("compaction", || {
+        fleet.out(1, "topic consume t --from start").lines().count() == 1
+    });
     Stomp::subscribe(&fleet, 1, "t").takes(2..3);
     until_counted(&fleet, "amqp", "compaction", 2);
     let mut sharer = Sharer::join(&fleet, 1, "g", "earliest", "t");
@@ -87,9 +103,18 @@ fn compaction_counts_what_it_takes() {
 fn a_deleted_topic_counts_its_delayed_records() {
     // The count is exact only while the log is open, and `QUICK` would close it after 400 ms without use.
     let fleet = cluster(1, &[]);
-    fleet.out(1, "topic create later --partitions 1 --config delivery.delay=true");
+    fleet.out(
+        1,
+        "topic create later --partitions 1 --config delivery.delay=true",
+    );
     assert_eq!(
-        fleet.run_with(1, "topic produce later -H walser-deliver-after=3600000", "a\nb\nc\n").code,
+        fleet
+            .run_with(
+                1,
+                "topic produce later -H walser-deliver-after=3600000",
+                "a\nb\nc\n"
+            )
+            .code,
         0
     );
     // The schedule has read the records once it refuses to delete them.
@@ -103,7 +128,9 @@ fn a_queue_passes_over_damage_that_nobody_can_repair() {
     let mut fleet = cluster(1, &[]);
     fleet.out(1, "topic create jobs --partitions 1");
     fleet.out(1, "amqp queue declare jobs");
-    [0..3, 777_777..777_778, 3..6].into_iter().for_each(|it| fleet.write(1, "jobs", it));
+    [0..3, 777_777..777_778, 3..6]
+        .into_iter()
+        .for_each(|it| fleet.write(1, "jobs", it));
     fleet.stop(1);
 
     let segment = fleet.folder(1).join("jobs-0/00000000000000000000.log");

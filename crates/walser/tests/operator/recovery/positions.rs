@@ -21,7 +21,9 @@ use crate::support::disk;
 pub fn single_out(fleet: &Fleet, topic: &str) -> i32 {
     fleet.out(1, &format!("topic alter {topic} --replication-factor 1"));
     until("one replica is left", || {
-        fleet.partition(1, topic)["replicas"].as_array().is_some_and(|it| it.len() == 1)
+        fleet.partition(1, topic)["replicas"]
+            .as_array()
+            .is_some_and(|it| it.len() == 1)
     });
     leader(fleet, 1, topic)
 }
@@ -34,7 +36,10 @@ pub fn lose(fleet: &mut Fleet, node: i32) -> i32 {
     fleet.wipe(node);
     start(fleet, &[node]);
     until("a recovery", || {
-        fleet.run(other, "topic recover --yes").out.contains("partitions recovered")
+        fleet
+            .run(other, "topic recover --yes")
+            .out
+            .contains("partitions recovered")
     });
     fleet.until_whole(other, 3);
     other
@@ -61,7 +66,12 @@ fn letters_after_a_recovery_of_their_queue_are_open() {
     let mut queue = Stomp::subscribe(&fleet, 1, "t");
     queue.takes(100..105);
     queue.leave();
-    let open = |fleet: &Fleet, node| fleet.out(node, "dlq show t -o json").matches("\"10").count();
+    let open = |fleet: &Fleet, node| {
+        fleet
+            .out(node, "dlq show t -o json")
+            .matches("\"10")
+            .count()
+    };
     assert_eq!(open(&fleet, 1), 0);
 
     let lost = leader(&fleet, 1, "t");
@@ -95,10 +105,23 @@ fn every_reader_gets_the_records_after_a_recovery_of_their_topic() {
     queue.takes(100..108);
     let mut sharer = Sharer::join(&fleet, node, "sharers", "earliest", "t");
     sharer.gets(0..8);
-    assert_eq!(metric(&fleet, &[lost], r#"walser_group_dropped_total{reason="recovery"}"#), 2);
+    assert_eq!(
+        metric(
+            &fleet,
+            &[lost],
+            r#"walser_group_dropped_total{reason="recovery"}"#
+        ),
+        2
+    );
     let committed = |fleet: &Fleet| fleet.out(node, "topic consume t --group readers --max 1");
     assert_eq!(committed(&fleet), "100\n");
-    assert_eq!(fleet.out(node, "dlq show t -o json").matches("\"10").count(), 8);
+    assert_eq!(
+        fleet
+            .out(node, "dlq show t -o json")
+            .matches("\"10")
+            .count(),
+        8
+    );
     let id = follows(&fleet, node, "t", &id, 100..103);
     follows(&fleet, node, "t", &id, 103..108);
 
@@ -149,7 +172,10 @@ fn lose_power(fleet: &mut Fleet, lost: impl FnOnce(&Fleet)) {
 #[test]
 fn readers_go_back_to_where_a_relaxed_log_first_lost_its_end() {
     let mut fleet = cluster(1, &[]);
-    fleet.out(1, "topic create t --partitions 1 --config durability=relaxed");
+    fleet.out(
+        1,
+        "topic create t --partitions 1 --config durability=relaxed",
+    );
     fleet.write(1, "t", 0..2);
     let mut follower = Follower::of(&fleet, "t");
     lose_power(&mut fleet, |fleet| {
@@ -160,8 +186,10 @@ fn readers_go_back_to_where_a_relaxed_log_first_lost_its_end() {
         sharer.gets(0..5);
         assert!(sharer.accept(0..5));
 
-        let partitions =
-            vec![OffsetCommitRequestPartition { committed_offset: 5, ..Default::default() }];
+        let partitions = vec![OffsetCommitRequestPartition {
+            committed_offset: 5,
+            ..Default::default()
+        }];
         let request = OffsetCommitRequest {
             group_id: "expiring".into(),
             retention_time_ms: 3_600_000,
@@ -172,7 +200,10 @@ fn readers_go_back_to_where_a_relaxed_log_first_lost_its_end() {
             }],
             ..Default::default()
         };
-        assert_eq!(coordinator(fleet).call(2, &request).topics[0].partitions[0].error_code, 0);
+        assert_eq!(
+            coordinator(fleet).call(2, &request).topics[0].partitions[0].error_code,
+            0
+        );
     });
     fleet.write(1, "t", 100..108);
     lose_power(&mut fleet, |_| ());
@@ -193,11 +224,20 @@ fn a_stream_reads_a_topic_that_was_made_again_from_its_start() {
     fleet.out(1, "topic create t --partitions 1");
     fleet.write(1, "t", 0..5);
     let id = follows(&fleet, 1, "t", "0:0", 0..5);
-    let (topic_id, _) = id.split_once('/').expect("an event id names its topic by default");
+    let (topic_id, _) = id
+        .split_once('/')
+        .expect("an event id names its topic by default");
     let named = follows(&fleet, 1, "t", &format!("{:032}/0:3", 1), 0..5);
     let search = |cursor: &str| fleet.get(1, &format!("/api/v1/topics/t/records?limit=1{cursor}"));
-    assert!(search("").contains(&format!(r#""cursor":"{topic_id}/0:4""#)), "{}", search(""));
-    assert!(search("&cursor=0:4").contains(r#""value":"3""#), "a cursor of an earlier release");
+    assert!(
+        search("").contains(&format!(r#""cursor":"{topic_id}/0:4""#)),
+        "{}",
+        search("")
+    );
+    assert!(
+        search("&cursor=0:4").contains(r#""value":"3""#),
+        "a cursor of an earlier release"
+    );
     let mut open = stream(&fleet, 1, "t", &id);
     open.read_line(&mut String::new()).unwrap();
     fleet.out(1, "topic delete t --yes");
@@ -211,16 +251,25 @@ fn a_stream_reads_a_topic_that_was_made_again_from_its_start() {
     fleet.write(1, "t", 102..110);
     let named = follows(&fleet, 1, "t", &named, 100..107);
     follows(&fleet, 1, "t", &named, 107..110);
-    let failure =
-        String::from_iter(open.lines().map(Result::unwrap).skip_while(|it| it != "event: failure"));
-    assert!(failure.contains("not_found") && !failure.contains("id: "), "{failure}");
+    let failure = String::from_iter(
+        open.lines()
+            .map(Result::unwrap)
+            .skip_while(|it| it != "event: failure"),
+    );
+    assert!(
+        failure.contains("not_found") && !failure.contains("id: "),
+        "{failure}"
+    );
 }
 
 #[test]
 fn a_share_group_that_has_lost_its_state_skips_nothing() {
     let mut fleet = cluster(3, &[]);
     fleet.out(1, "topic create t --partitions 1");
-    fleet.out(1, "topic create __share_group_state --partitions 1 --replication-factor 1");
+    fleet.out(
+        1,
+        "topic create __share_group_state --partitions 1 --replication-factor 1",
+    );
     fleet.out(1, "topic create __consumer_offsets --partitions 1");
     let subscribe = |fleet: &Fleet, group: &str| {
         let request = ShareGroupHeartbeatRequest {
@@ -229,7 +278,9 @@ fn a_share_group_that_has_lost_its_state_skips_nothing() {
             subscribed_topic_names: Some(vec!["t".into()]),
             ..Default::default()
         };
-        until("a member", || coordinator(fleet).call(1, &request).error_code == 0);
+        until("a member", || {
+            coordinator(fleet).call(1, &request).error_code == 0
+        });
     };
     subscribe(&fleet, "old");
     let lost = leader(&fleet, 1, "__share_group_state");
@@ -247,7 +298,10 @@ fn a_share_group_that_has_lost_its_state_skips_nothing() {
         got = new.acquire();
         !got.is_empty()
     });
-    assert!(got[0] >= 3, "a group that is younger than the recovery got {got:?}");
+    assert!(
+        got[0] >= 3,
+        "a group that is younger than the recovery got {got:?}"
+    );
 }
 
 fn coordinator(fleet: &Fleet) -> Kafka {
@@ -267,18 +321,33 @@ fn a_running_consumer_has_to_join_again_after_a_recovery_and_only_once() {
             session_timeout_ms: 600_000,
             rebalance_timeout_ms: 10_000,
             protocol_type: "consumer".into(),
-            protocols: vec![JoinGroupRequestProtocol { name: "range".into(), metadata }],
+            protocols: vec![JoinGroupRequestProtocol {
+                name: "range".into(),
+                metadata,
+            }],
             ..Default::default()
         };
 
-        let mut beat = HeartbeatRequest { group_id: "g".into(), ..Default::default() };
+        let mut beat = HeartbeatRequest {
+            group_id: "g".into(),
+            ..Default::default()
+        };
         until("a stable group", || {
             let joined = coordinator(fleet).call(2, &request);
             beat.member_id = joined.member_id;
             beat.generation_id = joined.generation_id;
-            let HeartbeatRequest { group_id, member_id, generation_id, .. } = beat.clone();
-            let sync =
-                SyncGroupRequest { group_id, member_id, generation_id, ..Default::default() };
+            let HeartbeatRequest {
+                group_id,
+                member_id,
+                generation_id,
+                ..
+            } = beat.clone();
+            let sync = SyncGroupRequest {
+                group_id,
+                member_id,
+                generation_id,
+                ..Default::default()
+            };
             coordinator(fleet).call(1, &sync).error_code == 0
         });
         beat
@@ -299,7 +368,11 @@ fn a_running_consumer_has_to_join_again_after_a_recovery_and_only_once() {
     let after = join(&fleet);
     fleet.out(keeper, "topic create other");
     let answer = Kafka::to(&fleet, keeper).call(1, &after).error_code;
-    assert_ne!(answer, ErrorCode::UnknownMemberId.number(), "any change removes the members");
+    assert_ne!(
+        answer,
+        ErrorCode::UnknownMemberId.number(),
+        "any change removes the members"
+    );
 }
 
 #[test]
@@ -310,7 +383,10 @@ fn a_share_group_keeps_its_place_through_a_recovery_of_its_state() {
     leader(&fleet, 1, "__share_group_state");
     let lost = single_out(&fleet, "__share_group_state");
     let elsewhere = |topic: &String| {
-        fleet.out(1, &format!("topic create {topic} --partitions 1 --replication-factor 1"));
+        fleet.out(
+            1,
+            &format!("topic create {topic} --partitions 1 --replication-factor 1"),
+        );
         leader(&fleet, 1, topic) != lost
     };
     let topic = (0..20).map(|it| format!("t{it}")).find(elsewhere).unwrap();
@@ -339,14 +415,31 @@ fn a_schema_id_is_not_given_again_after_a_recovery() {
     let mut fleet = cluster(3, &[]);
     let register = |fleet: &Fleet, node: i32, subject: &str, schema: &str| {
         until("the registry answers", || {
-            fleet.run_with(node, &format!("schema register {subject}"), schema).code == 0
+            fleet
+                .run_with(node, &format!("schema register {subject}"), schema)
+                .code
+                == 0
         });
         let versions = fleet.out(node, &format!("schema versions {subject} -o json"));
-        serde_json::from_str::<serde_json::Value>(&versions).unwrap()[0]["id"].as_i64().unwrap()
+        serde_json::from_str::<serde_json::Value>(&versions).unwrap()[0]["id"]
+            .as_i64()
+            .unwrap()
     };
 
-    let first = register(&fleet, 1, "a", r#"{"type":"record","name":"A","fields":[]}"#);
+    let first = register(
+        &fleet,
+        1,
+        "a",
+        r#"{"type":"record","name":"A","fields":[]}"#,
+    );
     let lost = single_out(&fleet, "__schemas");
     let node = lose(&mut fleet, lost);
-    assert!(register(&fleet, node, "b", r#"{"type":"record","name":"B","fields":[]}"#) > first);
+    assert!(
+        register(
+            &fleet,
+            node,
+            "b",
+            r#"{"type":"record","name":"B","fields":[]}"#
+        ) > first
+    );
 }

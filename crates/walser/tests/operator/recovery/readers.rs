@@ -67,7 +67,9 @@ fn connect(address: &str, text: &str) -> BufReader<TcpStream> {
 pub fn leader(fleet: &Fleet, node: i32, topic: &str) -> i32 {
     let mut leader = None;
     until("the topic has a leader", || {
-        leader = fleet.partition(node, topic)["leader"].as_i64().filter(|it| *it > 0);
+        leader = fleet.partition(node, topic)["leader"]
+            .as_i64()
+            .filter(|it| *it > 0);
         leader.is_some()
     });
     leader.unwrap().try_into().unwrap()
@@ -77,7 +79,9 @@ pub fn leader(fleet: &Fleet, node: i32, topic: &str) -> i32 {
 pub fn metric(fleet: &Fleet, nodes: &[i32], series: &str) -> u64 {
     let of = |node: &i32| {
         let text = fleet.get(*node, "/metrics");
-        text.lines().find_map(|it| it.strip_prefix(series)?.trim().parse().ok()).unwrap_or(0)
+        text.lines()
+            .find_map(|it| it.strip_prefix(series)?.trim().parse().ok())
+            .unwrap_or(0)
     };
     nodes.iter().map(of).sum()
 }
@@ -113,8 +117,14 @@ impl Stomp {
     pub fn takes(&mut self, numbers: Range<u32>) {
         for number in numbers {
             let frame = self.frame("MESSAGE");
-            assert!(frame.ends_with(&format!("\n\n{number}\0")), "not {number}: {frame}");
-            let id = frame.lines().find_map(|it| it.strip_prefix("ack:")).unwrap();
+            assert!(
+                frame.ends_with(&format!("\n\n{number}\0")),
+                "not {number}: {frame}"
+            );
+            let id = frame
+                .lines()
+                .find_map(|it| it.strip_prefix("ack:"))
+                .unwrap();
             write!(self.0.get_mut(), "ACK\nid:{id}\n\n\0").unwrap();
         }
     }
@@ -142,12 +152,16 @@ pub fn follows(fleet: &Fleet, node: i32, topic: &str, id: &str, numbers: Range<u
     for number in numbers {
         let mut idle = 0;
         let record = lines.by_ref().map(Result::unwrap).find(|line| {
-            line.strip_prefix("id: ").into_iter().for_each(|it| it.clone_into(&mut last));
+            line.strip_prefix("id: ")
+                .into_iter()
+                .for_each(|it| it.clone_into(&mut last));
             idle += usize::from(line == "event: idle");
             idle > 2 || line.starts_with("data: {\"partition\"")
         });
         assert!(
-            record.as_ref().is_some_and(|it| it.contains(&format!("\"value\":\"{number}\""))),
+            record
+                .as_ref()
+                .is_some_and(|it| it.contains(&format!("\"value\":\"{number}\""))),
             "not {number}: {record:?}"
         );
     }
@@ -162,16 +176,26 @@ pub struct Kafka {
 
 impl Kafka {
     pub fn to(fleet: &Fleet, node: i32) -> Kafka {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .unwrap();
         let env = env::Env::system();
         let address = fleet.address(node);
         let options = ClientOptions::default();
-        let connection = runtime.block_on(Connection::connect(&env, &address, &options)).unwrap();
-        Kafka { connection, runtime }
+        let connection = runtime
+            .block_on(Connection::connect(&env, &address, &options))
+            .unwrap();
+        Kafka {
+            connection,
+            runtime,
+        }
     }
 
     pub fn call<R: Request>(&self, version: i16, request: &R) -> R::Response {
-        self.runtime.block_on(self.connection.send_version(request, version, PATIENCE)).unwrap()
+        self.runtime
+            .block_on(self.connection.send_version(request, version, PATIENCE))
+            .unwrap()
     }
 }
 
@@ -192,16 +216,40 @@ impl Sharer {
             config_operation: 0,
             value: Some(reset.into()),
         }];
-        let resources =
-            vec![AlterConfigsResource { resource_type: 32, resource_name: group.into(), configs }];
-        let altered =
-            kafka.call(1, &IncrementalAlterConfigsRequest { resources, validate_only: false });
+        let resources = vec![AlterConfigsResource {
+            resource_type: 32,
+            resource_name: group.into(),
+            configs,
+        }];
+        let altered = kafka.call(
+            1,
+            &IncrementalAlterConfigsRequest {
+                resources,
+                validate_only: false,
+            },
+        );
         assert_eq!(altered.responses[0].error_code, 0, "{altered:?}");
 
-        let topics =
-            kafka.call(12, &MetadataRequest { topics: None, ..MetadataRequest::default() }).topics;
-        let topic = topics.iter().find(|it| it.name.as_deref() == Some(topic)).unwrap().topic_id;
-        Sharer { kafka, group, topic, epoch: 0 }
+        let topics = kafka
+            .call(
+                12,
+                &MetadataRequest {
+                    topics: None,
+                    ..MetadataRequest::default()
+                },
+            )
+            .topics;
+        let topic = topics
+            .iter()
+            .find(|it| it.name.as_deref() == Some(topic))
+            .unwrap()
+            .topic_id;
+        Sharer {
+            kafka,
+            group,
+            topic,
+            epoch: 0,
+        }
     }
 
     fn next_epoch(&mut self) -> i32 {
@@ -217,7 +265,10 @@ impl Sharer {
             share_session_epoch: self.next_epoch(),
             max_wait_ms: 500,
             max_records: 100,
-            topics: vec![FetchTopic { topic_id: self.topic, partitions: vec![Default::default()] }],
+            topics: vec![FetchTopic {
+                topic_id: self.topic,
+                partitions: vec![Default::default()],
+            }],
             ..ShareFetchRequest::default()
         };
 
@@ -228,7 +279,9 @@ impl Sharer {
             .iter()
             .flat_map(|it| &it.partitions)
             .flat_map(|it| &it.acquired_records);
-        acquired.flat_map(|it| it.first_offset..=it.last_offset).collect()
+        acquired
+            .flat_map(|it| it.first_offset..=it.last_offset)
+            .collect()
     }
 
     /// Returns whether the records are stored as done.
@@ -238,14 +291,19 @@ impl Sharer {
             last_offset: offsets.end - 1,
             acknowledge_types: vec![1],
         };
-        let partitions =
-            vec![AcknowledgePartition { partition_index: 0, acknowledgement_batches: vec![batch] }];
+        let partitions = vec![AcknowledgePartition {
+            partition_index: 0,
+            acknowledgement_batches: vec![batch],
+        }];
         let request = ShareAcknowledgeRequest {
             group_id: Some(self.group.into()),
             member_id: Some("member".into()),
             share_session_epoch: self.next_epoch(),
             is_renew_ack: false,
-            topics: vec![AcknowledgeTopic { topic_id: self.topic, partitions }],
+            topics: vec![AcknowledgeTopic {
+                topic_id: self.topic,
+                partitions,
+            }],
         };
         self.kafka.call(2, &request).responses[0].partitions[0].error_code == 0
     }
@@ -268,13 +326,21 @@ pub struct Follower(client::Consumer, Runtime);
 
 impl Follower {
     pub fn of(fleet: &Fleet, topic: &str) -> Follower {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .unwrap();
         let consumer = runtime.block_on(async {
             let env = env::Env::system();
             let options = ClientOptions::default();
-            let cluster = client::Cluster::connect(&env, &fleet.address(1), options).await.unwrap();
+            let cluster = client::Cluster::connect(&env, &fleet.address(1), options)
+                .await
+                .unwrap();
             let mut consumer = client::Consumer::new(&cluster, client::ConsumerOptions::default());
-            consumer.assign_topic(topic, client::OffsetSpec::Earliest).await.unwrap();
+            consumer
+                .assign_topic(topic, client::OffsetSpec::Earliest)
+                .await
+                .unwrap();
             consumer
         });
         Follower(consumer, runtime)
@@ -284,7 +350,10 @@ impl Follower {
     pub fn next_offset(&mut self) -> i64 {
         let mut records = Vec::new();
         until("records", || {
-            records = self.1.block_on(self.0.poll(Duration::from_millis(200))).unwrap();
+            records = self
+                .1
+                .block_on(self.0.poll(Duration::from_millis(200)))
+                .unwrap();
             !records.is_empty()
         });
         records[0].offset.0

@@ -37,7 +37,10 @@ fn init(fleet: &Fleet, node: i32) -> (ProducerId, ProducerEpoch) {
     let mut producer = (ProducerId(0), ProducerEpoch(0));
     until("a producer", || {
         let given = Kafka::to(fleet, leader(fleet, node, "__transaction_state")).call(4, &init);
-        producer = (ProducerId(given.producer_id), ProducerEpoch(given.producer_epoch));
+        producer = (
+            ProducerId(given.producer_id),
+            ProducerEpoch(given.producer_epoch),
+        );
         given.error_code == 0
     });
     producer
@@ -46,7 +49,9 @@ fn init(fleet: &Fleet, node: i32) -> (ProducerId, ProducerEpoch) {
 /// Writes one record in a transaction that stays open.
 fn begin_transaction(fleet: &Fleet, node: i32) -> (ProducerId, ProducerEpoch) {
     let producer = init(fleet, node);
-    until("an open transaction", || produce(fleet, node, producer, 0) == 0);
+    until("an open transaction", || {
+        produce(fleet, node, producer, 0) == 0
+    });
     producer
 }
 
@@ -64,10 +69,14 @@ fn produce_in(
     value: &str,
     time: Timestamp,
 ) -> i16 {
-    let mut batch = BatchBuilder::new(Codec::None).producer(id, epoch, sequence).transactional();
+    let mut batch = BatchBuilder::new(Codec::None)
+        .producer(id, epoch, sequence)
+        .transactional();
     batch.push(time, None, Some(value.as_bytes()), &[]);
-    let partition_data =
-        vec![PartitionProduceData { index: 0, records: Some(batch.build().unwrap()) }];
+    let partition_data = vec![PartitionProduceData {
+        index: 0,
+        records: Some(batch.build().unwrap()),
+    }];
     let request = ProduceRequest {
         transactional_id: Some("x".into()),
         acks: -1,
@@ -113,11 +122,20 @@ fn a_transaction_that_its_coordinator_has_lost_holds_no_reader_back() {
     // One that the coordinator knows stays open.
     begin_transaction(&fleet, node);
     env::thread::pause(std::time::Duration::from_secs(12));
-    let topics = vec![TopicRequest { name: "t".into(), partition_indexes: vec![0] }];
+    let topics = vec![TopicRequest {
+        name: "t".into(),
+        partition_indexes: vec![0],
+    }];
     let described =
         Kafka::to(&fleet, leader(&fleet, node, "t")).call(0, &DescribeProducersRequest { topics });
     let producers = &described.topics[0].partitions[0].active_producers;
-    assert_eq!(producers.iter().filter(|it| it.current_txn_start_offset >= 0).count(), 1);
+    assert_eq!(
+        producers
+            .iter()
+            .filter(|it| it.current_txn_start_offset >= 0)
+            .count(),
+        1
+    );
 }
 
 #[test]
@@ -134,17 +152,26 @@ fn a_transaction_that_may_have_lost_its_marker_takes_no_further_record_and_no_co
     fleet.restore(only);
     start(&mut fleet, &[only]);
     until("a recovery", || {
-        fleet.run(only, "topic recover --yes").out.contains("partitions recovered")
+        fleet
+            .run(only, "topic recover --yes")
+            .out
+            .contains("partitions recovered")
     });
     fleet.until_whole(1, 3);
 
     let commit = |producer| end_transaction(&fleet, 1, producer, true);
-    until("the commit is refused", || commit(producer) == ErrorCode::TransactionAbortable.number());
+    until("the commit is refused", || {
+        commit(producer) == ErrorCode::TransactionAbortable.number()
+    });
     until("a refusal", || {
         produce(&fleet, 1, producer, 1) == ErrorCode::TransactionAbortable.number()
     });
     let next = begin_transaction(&fleet, 1);
-    assert_eq!(produce(&fleet, 1, next, 1), 0, "a transaction from after the loss");
+    assert_eq!(
+        produce(&fleet, 1, next, 1),
+        0,
+        "a transaction from after the loss"
+    );
     until("its commit", || commit(next) == 0);
 }
 
@@ -193,7 +220,9 @@ fn end_in(
         producer_epoch: epoch.0,
         committed,
     };
-    Kafka::to(fleet, leader(fleet, node, "__transaction_state")).call(version, &request).error_code
+    Kafka::to(fleet, leader(fleet, node, "__transaction_state"))
+        .call(version, &request)
+        .error_code
 }
 
 #[test]
@@ -208,15 +237,22 @@ fn a_commit_from_before_a_recovery_covers_no_aborted_record() {
     fleet.back_up(only);
     start(&mut fleet, &[only]);
     fleet.until_whole(only, 3);
-    until("the abort", || end_transaction(&fleet, other, aborted, false) == 0);
+    until("the abort", || {
+        end_transaction(&fleet, other, aborted, false) == 0
+    });
     let committed = begin_transaction(&fleet, other);
     fleet.stop(only);
-    until("the commit", || end_transaction(&fleet, other, committed, true) == 0);
+    until("the commit", || {
+        end_transaction(&fleet, other, committed, true) == 0
+    });
 
     fleet.restore(only);
     start(&mut fleet, &[only]);
     until("a recovery", || {
-        fleet.run(only, "topic recover --yes").out.contains("partitions recovered")
+        fleet
+            .run(only, "topic recover --yes")
+            .out
+            .contains("partitions recovered")
     });
     fleet.write(other, "t", 0..1);
     Stomp::subscribe(&fleet, other, "t").takes(0..1);
@@ -229,7 +265,9 @@ fn a_commit_from_before_a_recovery_holds_although_an_old_abort_marker_is_deleted
     let aborted = begin_transaction(&fleet, 1);
     let only = leader(&fleet, 1, "t");
     let other = only % 3 + 1;
-    until("the abort", || end_transaction(&fleet, other, aborted, false) == 0);
+    until("the abort", || {
+        end_transaction(&fleet, other, aborted, false) == 0
+    });
     let committed = begin_transaction(&fleet, other);
     fleet.out(other, "topic trim t --before 2 --yes");
     fleet.stop(only);
@@ -238,16 +276,24 @@ fn a_commit_from_before_a_recovery_holds_although_an_old_abort_marker_is_deleted
     fleet.until_whole(only, 3);
     fleet.write(other, "t", 0..1);
     fleet.stop(only);
-    until("the commit", || end_transaction(&fleet, other, committed, true) == 0);
+    until("the commit", || {
+        end_transaction(&fleet, other, committed, true) == 0
+    });
 
     fleet.restore(only);
     start(&mut fleet, &[only]);
     until("a recovery", || {
-        fleet.run(only, "topic recover --yes").out.contains("partitions recovered")
+        fleet
+            .run(only, "topic recover --yes")
+            .out
+            .contains("partitions recovered")
     });
     until("the record", || {
         fleet
-            .run(other, "topic consume t --from start --isolation-level read_committed")
+            .run(
+                other,
+                "topic consume t --from start --isolation-level read_committed",
+            )
             .out
             .contains("open")
     });
@@ -263,12 +309,19 @@ fn a_transaction_with_a_lost_marker_ends_although_nobody_uses_its_log() {
     fleet.back_up(only);
     start(&mut fleet, &[only]);
     fleet.until_whole(only, 3);
-    until("the abort", || end_transaction(&fleet, only, aborted, false) == 0);
+    until("the abort", || {
+        end_transaction(&fleet, only, aborted, false) == 0
+    });
     until("its marker", || fleet.partition(only, "t")["end"] == 2);
     fleet.stop(only);
     fleet.restore(only);
     start(&mut fleet, &[only]);
-    until("a recovery", || fleet.run(only, "topic recover --yes").err.contains("A transaction"));
+    until("a recovery", || {
+        fleet
+            .run(only, "topic recover --yes")
+            .err
+            .contains("A transaction")
+    });
     fleet.write(only, "t", 0..1);
     until("a new marker", || fleet.partition(only, "t")["end"] == 3);
 }
@@ -281,7 +334,10 @@ struct OldClient {
 
 impl OldClient {
     fn new(fleet: &Fleet) -> OldClient {
-        OldClient { producer: init(fleet, 1), sequence: 0 }
+        OldClient {
+            producer: init(fleet, 1),
+            sequence: 0,
+        }
     }
 
     fn write(&mut self, fleet: &Fleet, value: &str, time: Timestamp) {
@@ -303,7 +359,9 @@ impl OldClient {
     }
 
     fn end(&self, fleet: &Fleet, committed: bool) {
-        until("the end", || end_in(3, fleet, 1, self.producer, committed) == 0);
+        until("the end", || {
+            end_in(3, fleet, 1, self.producer, committed) == 0
+        });
     }
 }
 
@@ -335,22 +393,36 @@ fn committed_after_a_backup_with(kept: &str) -> String {
     // The partition has a leader, and takes no marker.
     fleet.out(only, "topic alter t --config min.insync.replicas=2");
     until("the leader has the setting", || {
-        fleet.get(only, "/metrics").contains("walser_partitions_under_min_in_sync 1")
+        fleet
+            .get(only, "/metrics")
+            .contains("walser_partitions_under_min_in_sync 1")
     });
     client.end(&fleet, true);
-    assert_eq!(fleet.partition(only, "t")["end"], 3, "the marker is written");
+    assert_eq!(
+        fleet.partition(only, "t")["end"],
+        3,
+        "the marker is written"
+    );
 
     fleet.stop(only);
     fleet.restore(only);
     start(&mut fleet, &[only]);
     until("a recovery", || {
-        fleet.run(only, "topic recover --yes").out.contains("partitions recovered")
+        fleet
+            .run(only, "topic recover --yes")
+            .out
+            .contains("partitions recovered")
     });
     fleet.out(only, "topic alter t --config min.insync.replicas=1");
     fleet.write(only, "t", 0..1);
     let mut read = String::new();
     until("the record after the transaction", || {
-        read = fleet.run(only, "topic consume t --from start --isolation-level read_committed").out;
+        read = fleet
+            .run(
+                only,
+                "topic consume t --from start --isolation-level read_committed",
+            )
+            .out;
         read.ends_with("0\n")
     });
     read
@@ -382,7 +454,10 @@ fn the_commit_of_an_old_client_waits_for_the_leaders_of_its_partitions() {
     start(&mut fleet, &[only]);
     client.end(&fleet, true);
     until("the record", || {
-        let read = fleet.run(only, "topic consume t --from start --isolation-level read_committed");
+        let read = fleet.run(
+            only,
+            "topic consume t --from start --isolation-level read_committed",
+        );
         read.out == "committed\n"
     });
 }

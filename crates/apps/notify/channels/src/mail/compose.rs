@@ -32,18 +32,36 @@ impl MailSettings {
 
         let public_url =
             table.base_url("public_url", "the URL at which users reach the HTTP port")?;
-        let page_url =
-            table.string("page_url")?.map(|_| table.base_url("page_url", "the base of pages"));
-        Ok(MailSettings { from, public_url, page_url: page_url.transpose()? })
+        let page_url = table
+            .string("page_url")?
+            .map(|_| table.base_url("page_url", "the base of pages"));
+        Ok(MailSettings {
+            from,
+            public_url,
+            page_url: page_url.transpose()?,
+        })
     }
 
     /// Composes the mail for a notice, with a one-click unsubscribe link. Returns the recipient and the mail's bytes, which are the same in every attempt.
     pub(super) fn compose(&self, notice: &Notice) -> Result<(Address, Vec<u8>), String> {
-        let to = parse_address(notice.email.as_deref().ok_or("the user has no mail address")?)?;
-        let unsubscribe =
-            format!("{}/api/v1/notify/unsubscribe/{}", self.public_url, notice.unsubscribe_token);
-        let page = self.page_link(notice).map(|page| format!("\n\n{page}")).unwrap_or_default();
-        let text = format!("{}{page}\n\n-- \nUnsubscribe: {unsubscribe}\n", notice.text.trim_end());
+        let to = parse_address(
+            notice
+                .email
+                .as_deref()
+                .ok_or("the user has no mail address")?,
+        )?;
+        let unsubscribe = format!(
+            "{}/api/v1/notify/unsubscribe/{}",
+            self.public_url, notice.unsubscribe_token
+        );
+        let page = self
+            .page_link(notice)
+            .map(|page| format!("\n\n{page}"))
+            .unwrap_or_default();
+        let text = format!(
+            "{}{page}\n\n-- \nUnsubscribe: {unsubscribe}\n",
+            notice.text.trim_end()
+        );
         let header = |name, value: &str| {
             HeaderValue::new(HeaderName::new_from_ascii_str(name), value.to_owned())
         };
@@ -55,9 +73,16 @@ impl MailSettings {
             .to(to.clone().into())
             .subject(notice.title.replace(char::is_control, " "))
             .date(UNIX_EPOCH + Duration::from_millis(notice.sent_ms.try_into().unwrap_or(0)))
-            .message_id(Some(format!("<{}@{}>", notice.id, self.from.email.domain())))
+            .message_id(Some(format!(
+                "<{}@{}>",
+                notice.id,
+                self.from.email.domain()
+            )))
             .raw_header(header("List-Unsubscribe", &format!("<{unsubscribe}>")))
-            .raw_header(header("List-Unsubscribe-Post", "List-Unsubscribe=One-Click"))
+            .raw_header(header(
+                "List-Unsubscribe-Post",
+                "List-Unsubscribe=One-Click",
+            ))
             // Out-of-office programs do not answer such a mail (RFC 3834).
             .raw_header(header("Auto-Submitted", "auto-generated"))
             .header(ContentType::TEXT_PLAIN)
@@ -69,7 +94,11 @@ impl MailSettings {
     fn page_link(&self, notice: &Notice) -> Option<String> {
         match notice.page.as_deref()? {
             url if is_url(url) => Some(url.to_owned()),
-            path => Some(format!("{}/{}", self.page_url.as_ref()?, path.trim_start_matches('/'))),
+            path => Some(format!(
+                "{}/{}",
+                self.page_url.as_ref()?,
+                path.trim_start_matches('/')
+            )),
         }
     }
 }
@@ -83,7 +112,8 @@ pub fn check_address(email: &str) -> Result<(), String> {
 fn parse_address(email: &str) -> Result<Address, String> {
     let is_dotted = |text: &str, symbols: &[u8]| {
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || symbols.contains(&byte);
-        text.split('.').all(|part| !part.is_empty() && part.bytes().all(is_allowed))
+        text.split('.')
+            .all(|part| !part.is_empty() && part.bytes().all(is_allowed))
     };
     let is_plain = email.len() <= ADDRESS_BYTES_MAX
         && email.split_once('@').is_some_and(|(user, domain)| {

@@ -56,8 +56,14 @@ impl Relay {
 
         let host = url.host().unwrap_or_default();
         let is_loopback = host.eq_ignore_ascii_case("localhost")
-            || host.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
-        let tls = match (url.scheme_str(), table.choice("tls", &["starttls", "none"])?) {
+            || host
+                .trim_matches(['[', ']'])
+                .parse()
+                .is_ok_and(|ip: IpAddr| ip.is_loopback());
+        let tls = match (
+            url.scheme_str(),
+            table.choice("tls", &["starttls", "none"])?,
+        ) {
             (Some("smtps"), None) => Tls::Implicit,
             (Some("smtps"), Some(_)) => return Err("tls is only for smtp://; remove it".to_owned()),
             (_, Some("none")) => Tls::None,
@@ -70,21 +76,35 @@ impl Relay {
             (None, None) => None,
             _ => return Err("user and password belong together; set both or neither".to_owned()),
         };
-        let port = url.port_u16().unwrap_or(if tls == Tls::Implicit { 465 } else { 587 });
+        let port = url
+            .port_u16()
+            .unwrap_or(if tls == Tls::Implicit { 465 } else { 587 });
         let plain_env = table.env.clone();
         let tls_env = table.client_env(tls != Tls::None)?;
-        Ok(Relay { plain_env, tls_env, address: format!("{host}:{port}"), tls, credentials })
+        Ok(Relay {
+            plain_env,
+            tls_env,
+            address: format!("{host}:{port}"),
+            tls,
+            credentials,
+        })
     }
 
     /// Empty without a login.
     pub(super) fn password(&self) -> &str {
-        self.credentials.as_ref().map_or("", |(_, password)| password)
+        self.credentials
+            .as_ref()
+            .map_or("", |(_, password)| password)
     }
 
     /// Opens an SMTP session with the relay, with TLS and authentication as configured. The client calls itself `domain` in EHLO.
     pub(super) async fn connect(&self, domain: &str) -> Result<AsyncSmtpConnection, String> {
         let name = ClientId::Domain(domain.to_owned());
-        let env = if self.tls == Tls::Implicit { &self.tls_env } else { &self.plain_env };
+        let env = if self.tls == Tls::Implicit {
+            &self.tls_env
+        } else {
+            &self.plain_env
+        };
         let stream = security::connect(env, &self.address).await;
         let stream = stream.map_err(|error| format!("cannot connect: {error}"))?;
         let (mut smtp, shared) = start_session(stream, b"", &name).await?;
@@ -92,14 +112,17 @@ impl Relay {
         if self.tls == Tls::Upgrade {
             if !smtp.server_info().supports_feature(Extension::StartTls) {
                 return Err(
-                    "the relay offers no STARTTLS; use smtps, or set tls = \"none\"".to_owned()
+                    "the relay offers no STARTTLS; use smtps, or set tls = \"none\"".to_owned(),
                 );
             }
 
             smtp.command(Starttls)
                 .await
                 .map_err(|error| describe_error("STARTTLS", &error, &[]))?;
-            let stream = shared.lock().take().ok_or("STARTTLS: the connection is closed")?;
+            let stream = shared
+                .lock()
+                .take()
+                .ok_or("STARTTLS: the connection is closed")?;
             let stream = self.tls_env.net.run_handshake(stream, &self.address).await;
             let stream = stream.map_err(|error| format!("STARTTLS: {error}"))?;
             // A server does not greet again after the handshake, but lettre waits for a greeting.
@@ -108,7 +131,9 @@ impl Relay {
 
         if let Some((user, password)) = &self.credentials {
             let credentials = Credentials::new(user.clone(), password.clone());
-            let reply = smtp.auth(&[Mechanism::Plain, Mechanism::Login], &credentials).await;
+            let reply = smtp
+                .auth(&[Mechanism::Plain, Mechanism::Login], &credentials)
+                .await;
             // The relay's words are left out, because they could echo the encoded password.
             reply.map_err(|error| match error.status() {
                 Some(code) => format!("authentication: SMTP {code}"),
@@ -136,9 +161,15 @@ async fn start_session(
     name: &ClientId,
 ) -> Result<(AsyncSmtpConnection, SharedStream), String> {
     let shared = Arc::new(Mutex::new(Some(stream)));
-    let transport = Box::new(Transport { greeting: injected_greeting, stream: shared.clone() });
+    let transport = Box::new(Transport {
+        greeting: injected_greeting,
+        stream: shared.clone(),
+    });
     let smtp = AsyncSmtpConnection::connect_with_transport(transport, name).await;
-    Ok((smtp.map_err(|error| describe_error("greeting", &error, &[]))?, shared))
+    Ok((
+        smtp.map_err(|error| describe_error("greeting", &error, &[]))?,
+        shared,
+    ))
 }
 
 #[derive(Debug)]

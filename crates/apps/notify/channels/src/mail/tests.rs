@@ -47,7 +47,10 @@ async fn submit(
             match reply {
                 CLOSE => return Some(()),
                 HANG => std::future::pending().await,
-                _ => stream.write_all(format!("{reply}\r\n").as_bytes()).await.ok()?,
+                _ => stream
+                    .write_all(format!("{reply}\r\n").as_bytes())
+                    .await
+                    .ok()?,
             }
 
             stream.flush().await.ok()?;
@@ -59,11 +62,20 @@ async fn submit(
             let is_text = reply.starts_with("354");
             let mut lines = String::new();
             while !lines.ends_with(if is_text { "\r\n.\r\n" } else { "\r\n" }) {
-                stream.read_line(&mut lines).await.ok().filter(|read| *read > 0)?;
+                stream
+                    .read_line(&mut lines)
+                    .await
+                    .ok()
+                    .filter(|read| *read > 0)?;
             }
 
             read.lock().push_str(&lines);
-            command = if is_text { "." } else { lines.split_whitespace().next()? }.to_owned();
+            command = if is_text {
+                "."
+            } else {
+                lines.split_whitespace().next()?
+            }
+            .to_owned();
         }
     });
 
@@ -72,7 +84,9 @@ async fn submit(
         Tls::Upgrade => format!("url = 'smtp://{address}'\nca_file = 'ca.pem'"),
         Tls::Implicit => format!("url = 'smtps://{address}'\nca_file = 'ca.pem'"),
     };
-    let outcome = mock::channel(&env, &format!("{KEYS}{url}")).attempt(notice).await;
+    let outcome = mock::channel(&env, &format!("{KEYS}{url}"))
+        .attempt(notice)
+        .await;
     let transcript = transcript.lock().clone();
     (outcome, transcript)
 }
@@ -88,12 +102,21 @@ async fn a_mail_arrives_with_each_kind_of_tls() {
         Content-Type: text/plain; charset=utf-8\nContent-Transfer-Encoding: 7bit\nMIME-Version: 1.0\n\n\
         Course: Algebra\n..\nRoom: 7\n\nhttps://www.school.example/courses/algebra\n\n\
         -- \nUnsubscribe: https://school.example/api/v1/notify/unsubscribe/t0ken\n.\nQUIT\n";
-    for (tls, before) in
-        [(Tls::None, ""), (Tls::Implicit, ""), (Tls::Upgrade, "EHLO school.example\nSTARTTLS\n")]
-    {
+    for (tls, before) in [
+        (Tls::None, ""),
+        (Tls::Implicit, ""),
+        (Tls::Upgrade, "EHLO school.example\nSTARTTLS\n"),
+    ] {
         let (outcome, transcript) = submit(&notice(), tls, ("", "")).await;
-        assert_eq!(outcome, AttemptOutcome::new(Verdict::Delivered, "SMTP 250"), "{tls:?}");
-        assert_eq!(transcript, format!("{before}{expected}").replace('\n', "\r\n"));
+        assert_eq!(
+            outcome,
+            AttemptOutcome::new(Verdict::Delivered, "SMTP 250"),
+            "{tls:?}"
+        );
+        assert_eq!(
+            transcript,
+            format!("{before}{expected}").replace('\n', "\r\n")
+        );
     }
 }
 
@@ -122,20 +145,52 @@ async fn any_title_and_a_long_token_give_valid_headers() {
 #[tokio::test]
 async fn the_step_and_the_code_decide() {
     for (odd, verdict, result) in [
-        (("greeting", "554 no"), Verdict::RETRY, "greeting: SMTP 554 no"),
-        (("AUTH", "535 AHUAaHVudGVyMg=="), Verdict::RETRY, "authentication: SMTP 535"),
+        (
+            ("greeting", "554 no"),
+            Verdict::RETRY,
+            "greeting: SMTP 554 no",
+        ),
+        (
+            ("AUTH", "535 AHUAaHVudGVyMg=="),
+            Verdict::RETRY,
+            "authentication: SMTP 535",
+        ),
         (("MAIL", "550 no"), Verdict::RETRY, "sender: SMTP 550 no"),
-        (("RCPT", "451 later"), Verdict::RETRY, "recipient: SMTP 451 later"),
-        (("RCPT", "530 log in"), Verdict::RETRY, "recipient: SMTP 530 log in"),
-        (("RCPT", "550 who"), Verdict::Failed, "recipient: SMTP 550 who"),
-        (("RCPT", "550 5.1.1 who"), Verdict::Failed, "recipient: SMTP 550 5.1.1 who"),
-        (("RCPT", "554 5.7.1 no relay"), Verdict::RETRY, "recipient: SMTP 554 5.7.1 no relay"),
+        (
+            ("RCPT", "451 later"),
+            Verdict::RETRY,
+            "recipient: SMTP 451 later",
+        ),
+        (
+            ("RCPT", "530 log in"),
+            Verdict::RETRY,
+            "recipient: SMTP 530 log in",
+        ),
+        (
+            ("RCPT", "550 who"),
+            Verdict::Failed,
+            "recipient: SMTP 550 who",
+        ),
+        (
+            ("RCPT", "550 5.1.1 who"),
+            Verdict::Failed,
+            "recipient: SMTP 550 5.1.1 who",
+        ),
+        (
+            ("RCPT", "554 5.7.1 no relay"),
+            Verdict::RETRY,
+            "recipient: SMTP 554 5.7.1 no relay",
+        ),
         (
             ("RCPT", "550 Sender address rejected"),
             Verdict::RETRY,
             "recipient: SMTP 550 Sender address rejected",
         ),
-        (("DATA", "250 ok"), Verdict::RETRY, "data: SMTP 250 is out of turn"),
+        (
+            ("DATA", "250 ok"),
+            Verdict::RETRY,
+            "data: SMTP 250 is out of turn",
+        ),
         ((".", "452 full"), Verdict::RETRY, "data: SMTP 452 full"),
         (
             (".", "554 t0ken in https://a.example"),
@@ -146,16 +201,25 @@ async fn the_step_and_the_code_decide() {
         ((".", HANG), Verdict::RETRY, "no answer within 2s"),
         (("QUIT", HANG), Verdict::Delivered, "SMTP 250"),
     ] {
-        assert_eq!(submit(&notice(), Tls::None, odd).await.0, AttemptOutcome::new(verdict, result));
+        assert_eq!(
+            submit(&notice(), Tls::None, odd).await.0,
+            AttemptOutcome::new(verdict, result)
+        );
     }
 }
 
 #[tokio::test]
 async fn a_relay_without_starttls_sees_no_password() {
-    for odd in [("EHLO", "250-relay\r\n250 AUTH PLAIN"), ("STARTTLS", "454 no")] {
+    for odd in [
+        ("EHLO", "250-relay\r\n250 AUTH PLAIN"),
+        ("STARTTLS", "454 no"),
+    ] {
         let (outcome, transcript) = submit(&notice(), Tls::Upgrade, odd).await;
         assert_eq!(outcome.verdict, Verdict::RETRY);
-        assert!(outcome.result.contains("STARTTLS") && !transcript.contains("AUTH"), "{outcome:?}");
+        assert!(
+            outcome.result.contains("STARTTLS") && !transcript.contains("AUTH"),
+            "{outcome:?}"
+        );
     }
 }
 
@@ -169,8 +233,11 @@ fn only_loopback_has_no_tls_by_default() {
         ("url = 'smtp://localhost'\ntls = 'starttls'", Tls::Upgrade),
     ] {
         let values = DeTable::parse(keys).unwrap();
-        let table =
-            ChannelTable { env: &test_env(), directory: Path::new("/"), values: values.get_ref() };
+        let table = ChannelTable {
+            env: &test_env(),
+            directory: Path::new("/"),
+            values: values.get_ref(),
+        };
         assert_eq!(Relay::from_table(&table).unwrap().tls, expected, "{keys}");
     }
 }

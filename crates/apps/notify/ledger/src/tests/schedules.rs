@@ -17,7 +17,10 @@ fn ask_of((kind, _, detail, _): Event, key: &str, now: i64) -> UserOperation {
     match kind {
         0..=2 => answer(ONCE, item, (true, false)),
         3..=5 => UserOperation::Send(draft(ONCE, item, key, now + i64::from(detail % 5))),
-        6 => UserOperation::Cancel(Cancellation { template: ONCE, item: item.map(str::to_owned) }),
+        6 => UserOperation::Cancel(Cancellation {
+            template: ONCE,
+            item: item.map(str::to_owned),
+        }),
         7 => UserOperation::SetEnabled(detail % 4 > 0),
         _ => UserOperation::MarkRead(Vec::new(), now),
     }
@@ -65,7 +68,9 @@ fn run(events: &[Event], parts_users: bool) -> Result<(), TestCaseError> {
             };
 
             let borders = Vec::from_iter((start..=bench.log.len()).filter(is_border));
-            bench.log.truncate(borders[usize::from(detail) % borders.len()]);
+            bench
+                .log
+                .truncate(borders[usize::from(detail) % borders.len()]);
             if detail % 3 == 0 {
                 bench.log = bench.compacted();
             }
@@ -76,9 +81,16 @@ fn run(events: &[Event], parts_users: bool) -> Result<(), TestCaseError> {
         bench.pass(i64::from(detail % 3));
         for (user, given) in USERS.into_iter().zip(given) {
             let messages = bench.export(user).2;
-            let paid =
-                messages.values().filter(|it| !matches!(it.state, State::Unsent(..))).count();
-            prop_assert_eq!(bench.credits(user) as usize + paid, given, "credits of {}", user);
+            let paid = messages
+                .values()
+                .filter(|it| !matches!(it.state, State::Unsent(..)))
+                .count();
+            prop_assert_eq!(
+                bench.credits(user) as usize + paid,
+                given,
+                "credits of {}",
+                user
+            );
 
             let mut positions = BTreeSet::new();
             for (id, message) in messages {
@@ -92,7 +104,9 @@ fn run(events: &[Event], parts_users: bool) -> Result<(), TestCaseError> {
                     "two notices have one position"
                 );
                 prop_assert!(
-                    seen.insert(id, outcome).flatten().is_none_or(|it| Some(it) == outcome),
+                    seen.insert(id, outcome)
+                        .flatten()
+                        .is_none_or(|it| Some(it) == outcome),
                     "a message has ended twice"
                 );
             }
@@ -111,7 +125,11 @@ fn run(events: &[Event], parts_users: bool) -> Result<(), TestCaseError> {
     };
     let kept = indexes(&bench.ledger);
     bench.restart();
-    prop_assert_eq!(kept, indexes(&bench.ledger), "a replay builds other indexes");
+    prop_assert_eq!(
+        kept,
+        indexes(&bench.ledger),
+        "a replay builds other indexes"
+    );
     Ok(())
 }
 
@@ -124,10 +142,17 @@ fn holds(parts_users: bool) -> Result<(), String> {
         ..Config::default()
     };
     let events = prop::collection::vec(
-        (0..11_u8, 0..USERS.len(), any::<u8>(), prop::bool::weighted(0.3)),
+        (
+            0..11_u8,
+            0..USERS.len(),
+            any::<u8>(),
+            prop::bool::weighted(0.3),
+        ),
         1..60,
     );
-    TestRunner::new(config).run(&events, |it| run(&it, parts_users)).map_err(|it| it.to_string())
+    TestRunner::new(config)
+        .run(&events, |it| run(&it, parts_users))
+        .map_err(|it| it.to_string())
 }
 
 #[test]

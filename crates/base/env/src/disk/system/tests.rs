@@ -32,8 +32,10 @@ fn unaligned_direct_writes_fall_back_to_the_page_cache() {
     let start = memory.as_ptr().align_offset(PAGE_BYTES);
     let page = &memory[start..][..PAGE_BYTES];
     file.write_all_at(&[IoSlice::new(page)], 0).unwrap();
-    file.write_all_at(&[IoSlice::new(b"b"), IoSlice::new(b"cd")], 7).unwrap();
-    file.write_all_at(&[IoSlice::new(page)], PAGE_BYTES as u64).unwrap();
+    file.write_all_at(&[IoSlice::new(b"b"), IoSlice::new(b"cd")], 7)
+        .unwrap();
+    file.write_all_at(&[IoSlice::new(page)], PAGE_BYTES as u64)
+        .unwrap();
     file.sync_data().unwrap();
 
     let mut expected = vec![b'a'; 2 * PAGE_BYTES];
@@ -49,7 +51,9 @@ fn direct_writes_that_are_refused_together_all_go_through_the_page_cache() {
     let dir = TempDir::new("refused");
     let disk = SystemDisk::default();
     for round in 0..50 {
-        let file = disk.open(&dir.0.join(round.to_string()), OpenMode::Direct).unwrap();
+        let file = disk
+            .open(&dir.0.join(round.to_string()), OpenMode::Direct)
+            .unwrap();
         let start = std::sync::Barrier::new(WRITERS);
         std::thread::scope(|scope| {
             for writer in 0..WRITERS {
@@ -57,7 +61,8 @@ fn direct_writes_that_are_refused_together_all_go_through_the_page_cache() {
                 let start = &start;
                 scope.spawn(move || {
                     start.wait();
-                    file.write_all_at(&[IoSlice::new(b"odd")], writer as u64 * 3).unwrap();
+                    file.write_all_at(&[IoSlice::new(b"odd")], writer as u64 * 3)
+                        .unwrap();
                 });
             }
         });
@@ -68,7 +73,9 @@ fn direct_writes_that_are_refused_together_all_go_through_the_page_cache() {
 #[test]
 fn only_a_refusal_is_tried_again_through_the_page_cache() {
     assert!(
-        [Errno::INVAL, Errno::OPNOTSUPP, Errno::NOSYS].into_iter().all(is_direct_io_unsupported)
+        [Errno::INVAL, Errno::OPNOTSUPP, Errno::NOSYS]
+            .into_iter()
+            .all(is_direct_io_unsupported)
     );
     assert!(
         ![Errno::IO, Errno::NOSPC, Errno::DQUOT, Errno::ROFS]
@@ -82,14 +89,20 @@ fn read_uncached_returns_the_file_content() {
     let dir = TempDir::new("uncached");
     let disk = SystemDisk::default();
     let file = disk.open(&dir.0.join("a"), OpenMode::CreateNew).unwrap();
-    let content: Vec<u8> = (0..3 * PAGE_BYTES + 100).map(|at| (at % 251) as u8).collect();
+    let content: Vec<u8> = (0..3 * PAGE_BYTES + 100)
+        .map(|at| (at % 251) as u8)
+        .collect();
     file.write_all_at(&[IoSlice::new(&content)], 0).unwrap();
     file.sync_data().unwrap();
 
     let mut memory = vec![0; 6 * PAGE_BYTES];
     let start = memory.as_ptr().align_offset(PAGE_BYTES);
     // Aligned and unaligned reads, with the data in the page cache and without.
-    for (place, position, len) in [(0, PAGE_BYTES, 4 * PAGE_BYTES), (1, 5, 9_000), (0, 0, 4_096)] {
+    for (place, position, len) in [
+        (0, PAGE_BYTES, 4 * PAGE_BYTES),
+        (1, 5, 9_000),
+        (0, 0, 4_096),
+    ] {
         for cold in [false, true] {
             if cold {
                 let fd = file.fd().unwrap();
@@ -111,7 +124,10 @@ fn a_copy_was_last_changed_when_the_original_was() {
     let disk = SystemDisk::default();
     let from = dir.0.join("a");
     let to = dir.0.join("b");
-    disk.open(&from, OpenMode::CreateNew).unwrap().set_modified_ms(1_234_567_890_123).unwrap();
+    disk.open(&from, OpenMode::CreateNew)
+        .unwrap()
+        .set_modified_ms(1_234_567_890_123)
+        .unwrap();
     disk.copy(&from, &to).unwrap();
     let copy = disk.open(&to, OpenMode::Read).unwrap();
     assert_eq!(copy.modified_ms().unwrap(), 1_234_567_890_123);

@@ -184,7 +184,9 @@ impl FileContent {
     /// Simulates disk corruption: flips one bit in both the current and the durable content. Returns false if `position` is beyond the end.
     pub fn flip_bit(&mut self, position: u64, bit: u32) -> bool {
         let position = usize::try_from(position).unwrap_or(usize::MAX);
-        let Some(byte) = self.current.get_mut(position) else { return false };
+        let Some(byte) = self.current.get_mut(position) else {
+            return false;
+        };
         *byte ^= 1 << (bit % 8);
         if let Some(byte) = self.durable.get_mut(position) {
             *byte ^= 1 << (bit % 8);

@@ -87,7 +87,10 @@ impl InjectedFaults {
     }
 
     pub fn is_broken(&mut self, path: &Path) -> bool {
-        let broken = self.broken_dir.as_ref().is_some_and(|broken| path.starts_with(broken));
+        let broken = self
+            .broken_dir
+            .as_ref()
+            .is_some_and(|broken| path.starts_with(broken));
         self.count_if(broken)
     }
 

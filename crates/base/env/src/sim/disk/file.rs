@@ -98,7 +98,9 @@ impl File for SimFile {
             if cached_len == 0 && !bytes.is_empty() {
                 return Err(io::ErrorKind::WouldBlock.into());
             }
-            let bytes = bytes.get_mut(..cached_len.min(read_max)).unwrap_or_default();
+            let bytes = bytes
+                .get_mut(..cached_len.min(read_max))
+                .unwrap_or_default();
             Ok(content.read(bytes, position))
         })
     }
@@ -175,7 +177,9 @@ impl File for SimFile {
             if !state.has_space_for(self.inode, end)? {
                 return Err(io::ErrorKind::StorageFull.into());
             }
-            state.content(self.inode)?.allocate(usize::try_from(end).map_err(io::Error::other)?);
+            state
+                .content(self.inode)?
+                .allocate(usize::try_from(end).map_err(io::Error::other)?);
             Ok(())
         })
     }

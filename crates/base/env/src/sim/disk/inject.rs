@@ -19,7 +19,10 @@ impl SimDisk {
     #[must_use]
     pub fn stopped(&self) -> bool {
         let state = self.state.lock();
-        state.faults.stop_at.is_some_and(|stop| state.change_count >= stop)
+        state
+            .faults
+            .stop_at
+            .is_some_and(|stop| state.change_count >= stop)
     }
 
     /// Makes the `nth` write from now (1 is the next) fail after part of it was done.
@@ -66,7 +69,11 @@ impl SimDisk {
 
     /// Drops all file content from memory, so that the next reads have to wait for the disk.
     pub fn drop_page_cache(&self) {
-        self.state.lock().files.values_mut().for_each(FileContent::evict);
+        self.state
+            .lock()
+            .files
+            .values_mut()
+            .for_each(FileContent::evict);
     }
 
     /// Blocks all reads from the disk, or lets them continue.
@@ -127,7 +134,11 @@ impl SimDisk {
     /// memory. Returns false if there is no such byte.
     pub fn flip_bit(&self, path: &Path, position: u64, bit: u32) -> bool {
         let mut state = self.state.lock();
-        let Ok(inode) = state.file_at(path) else { return false };
-        state.content(inode).is_ok_and(|content| content.flip_bit(position, bit))
+        let Ok(inode) = state.file_at(path) else {
+            return false;
+        };
+        state
+            .content(inode)
+            .is_ok_and(|content| content.flip_bit(position, bit))
     }
 }

@@ -41,7 +41,10 @@ impl NameChange {
         let dir = dir.as_os_str().as_encoded_bytes();
         let dir = dir.strip_suffix(b"/").unwrap_or(dir);
         let is_below_dir = |path: &PathBuf| {
-            matches!(path.as_os_str().as_encoded_bytes().strip_prefix(dir), Some([b'/', _, ..]))
+            matches!(
+                path.as_os_str().as_encoded_bytes().strip_prefix(dir),
+                Some([b'/', _, ..])
+            )
         };
         match self {
             NameChange::Create(path, _) | NameChange::Remove(path) => is_below_dir(path),
@@ -83,7 +86,10 @@ fn is_direct_child(path: &Path, dir: &Path) -> bool {
     let path = path.as_os_str().as_encoded_bytes();
     let dir = dir.as_os_str().as_encoded_bytes();
     let dir = dir.strip_suffix(b"/").unwrap_or(dir);
-    path.iter().rposition(|byte| *byte == b'/').and_then(|end| path.get(..end)) == Some(dir)
+    path.iter()
+        .rposition(|byte| *byte == b'/')
+        .and_then(|end| path.get(..end))
+        == Some(dir)
 }
 
 /// All names on the disk.
@@ -103,13 +109,20 @@ fn take_tree(table: &mut PathTable, path: &Path) -> PathTable {
         return table.remove_entry(path.as_os_str()).into_iter().collect();
     }
     let prefix = dir_prefix(path);
-    let is_below = |name: &OsString| name.as_encoded_bytes().starts_with(prefix.as_encoded_bytes());
+    let is_below = |name: &OsString| {
+        name.as_encoded_bytes()
+            .starts_with(prefix.as_encoded_bytes())
+    };
 
     // The range also has siblings such as `dir.tmp`, which sort between `dir` and `dir/`.
     let start = path.as_os_str().to_owned();
     let mut end = prefix.clone();
     end.push(char::MAX.encode_utf8(&mut [0; 4]));
-    table.extract_if(start..end, |name, _| name == path.as_os_str() || is_below(name)).collect()
+    table
+        .extract_if(start..end, |name, _| {
+            name == path.as_os_str() || is_below(name)
+        })
+        .collect()
 }
 
 /// Applies a creation, removal or rename to a table of paths. A rename moves everything below its source, and replaces whatever is at its target.
@@ -128,9 +141,14 @@ fn apply_change(table: &mut PathTable, change: &NameChange) {
                 take_tree(table, to);
             }
             for (name, entry) in moved {
-                let relative = Path::new(&name).strip_prefix(from).unwrap_or(Path::new(&name));
-                let renamed =
-                    if relative.as_os_str().is_empty() { to.clone() } else { to.join(relative) };
+                let relative = Path::new(&name)
+                    .strip_prefix(from)
+                    .unwrap_or(Path::new(&name));
+                let renamed = if relative.as_os_str().is_empty() {
+                    to.clone()
+                } else {
+                    to.join(relative)
+                };
                 table.insert(renamed.into_os_string(), entry);
             }
         }
@@ -161,7 +179,8 @@ impl Namespace {
     }
 
     pub fn check_parent(&self, path: &Path) -> io::Result<()> {
-        path.parent().map_or(Ok(()), |parent| self.check_dir(parent))
+        path.parent()
+            .map_or(Ok(()), |parent| self.check_dir(parent))
     }
 
     /// Applies a creation, removal or rename to the current names, and remembers it as not yet synced.
@@ -202,7 +221,10 @@ impl Namespace {
 
     /// Makes the first `change_count` changes durable, in all directories.
     pub fn sync_all(&mut self, change_count: u64) {
-        for (_, synced) in self.unsynced.extract_if(.., |(sequence, _)| *sequence < change_count) {
+        for (_, synced) in self
+            .unsynced
+            .extract_if(.., |(sequence, _)| *sequence < change_count)
+        {
             apply_change(&mut self.durable, &synced);
         }
     }
@@ -217,7 +239,10 @@ impl Namespace {
             .filter(|(name, _)| !name.is_empty() && !name.contains(&b'/'))
             .map(|(name, entry)| {
                 let name = String::from_utf8_lossy(name).into_owned();
-                DirEntry { name, is_dir: *entry == Entry::Dir }
+                DirEntry {
+                    name,
+                    is_dir: *entry == Entry::Dir,
+                }
             })
             .collect()
     }

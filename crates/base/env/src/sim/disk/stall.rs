@@ -26,7 +26,9 @@ struct StallState {
 
 impl std::fmt::Debug for Stall {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Stall").field("on", &self.state.lock().is_blocked).finish_non_exhaustive()
+        f.debug_struct("Stall")
+            .field("on", &self.state.lock().is_blocked)
+            .finish_non_exhaustive()
     }
 }
 
@@ -42,7 +44,9 @@ impl Stall {
             *calls_left = calls_left.saturating_sub(1);
         }
 
-        let due_delay = state.planned_delay.take_if(|(calls_left, _)| *calls_left == 0);
+        let due_delay = state
+            .planned_delay
+            .take_if(|(calls_left, _)| *calls_left == 0);
         // The callback may use the disk, and so come here again.
         drop(state);
         if let Some((_, callback)) = due_delay {

@@ -45,7 +45,11 @@ impl DiskState {
     pub fn begin_change(&mut self) -> io::Result<ChangeOutcome> {
         self.change_count += 1;
         // Simulate another program that takes all free space.
-        if self.faults.fill_at.is_some_and(|fill_at| self.change_count >= fill_at) {
+        if self
+            .faults
+            .fill_at
+            .is_some_and(|fill_at| self.change_count >= fill_at)
+        {
             self.faults.fill_at = None;
             self.faults.capacity_bytes = Some(self.used_bytes());
         }
@@ -57,18 +61,30 @@ impl DiskState {
             Some(stop_at) if self.change_count == stop_at => return Ok(ChangeOutcome::Stops),
             _ => {}
         }
-        Ok(if self.faults.change_fails() { ChangeOutcome::Fails } else { ChangeOutcome::Done })
+        Ok(if self.faults.change_fails() {
+            ChangeOutcome::Fails
+        } else {
+            ChangeOutcome::Done
+        })
     }
 
     /// Counts a change that happens completely or not at all.
     fn begin_atomic_change(&mut self) -> io::Result<()> {
-        if self.begin_change()? == ChangeOutcome::Done { Ok(()) } else { Err(io_error()) }
+        if self.begin_change()? == ChangeOutcome::Done {
+            Ok(())
+        } else {
+            Err(io_error())
+        }
     }
 
     /// Like `begin_atomic_change`, and also fails below a broken directory.
     pub fn begin_atomic_change_at(&mut self, path: &Path) -> io::Result<()> {
         self.begin_atomic_change()?;
-        if self.faults.is_broken(path) { Err(io_error()) } else { Ok(()) }
+        if self.faults.is_broken(path) {
+            Err(io_error())
+        } else {
+            Ok(())
+        }
     }
 
     /// Counts a sync of the simulated disk, and returns its outcome under the faults that a test has injected. If the machine stops during it, the simulated crash decides what becomes durable.
@@ -84,7 +100,10 @@ impl DiskState {
 
     pub fn used_bytes(&self) -> u64 {
         let linked_inodes = self.namespace.inodes();
-        let files = self.files.iter().filter(|(inode, _)| linked_inodes.contains(inode));
+        let files = self
+            .files
+            .iter()
+            .filter(|(inode, _)| linked_inodes.contains(inode));
         files.map(|(_, file)| file.used_bytes() as u64).sum()
     }
 
@@ -97,11 +116,16 @@ impl DiskState {
         let growth = content.used_bytes_with_len(usize::try_from(end).unwrap_or(usize::MAX))
             - content.used_bytes();
         // A write within the space that the file already has succeeds even on a full disk.
-        Ok(growth == 0 || !self.faults.exceeds_capacity(self.used_bytes() + growth as u64))
+        Ok(growth == 0
+            || !self
+                .faults
+                .exceeds_capacity(self.used_bytes() + growth as u64))
     }
 
     pub fn content(&mut self, inode: Inode) -> io::Result<&mut FileContent> {
-        self.files.get_mut(&inode).ok_or_else(|| io::ErrorKind::NotFound.into())
+        self.files
+            .get_mut(&inode)
+            .ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
     pub fn file_at(&self, path: &Path) -> io::Result<Inode> {
@@ -116,13 +140,18 @@ impl DiskState {
     pub fn create_file(&mut self, path: &Path) -> io::Result<Inode> {
         self.namespace.check_parent(path)?;
         self.begin_atomic_change_at(path)?;
-        if self.faults.capacity_bytes.is_some_and(|capacity| self.used_bytes() >= capacity) {
+        if self
+            .faults
+            .capacity_bytes
+            .is_some_and(|capacity| self.used_bytes() >= capacity)
+        {
             return Err(io::ErrorKind::StorageFull.into());
         }
         self.last_inode += 1;
         let inode = self.last_inode;
         self.files.insert(inode, FileContent::default());
-        self.namespace.apply(NameChange::Create(path.to_owned(), Entry::File(inode)));
+        self.namespace
+            .apply(NameChange::Create(path.to_owned(), Entry::File(inode)));
         Ok(inode)
     }
 }

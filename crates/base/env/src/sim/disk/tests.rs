@@ -7,12 +7,15 @@ use crate::disk::PAGE_BYTES;
 
 fn write(disk: &dyn Disk, path: &str, content: &str) -> Arc<dyn File> {
     let file = disk.open(Path::new(path), OpenMode::Create).unwrap();
-    file.write_all_at(&[IoSlice::new(content.as_bytes())], 0).unwrap();
+    file.write_all_at(&[IoSlice::new(content.as_bytes())], 0)
+        .unwrap();
     file
 }
 
 fn read(disk: &dyn Disk, path: &str) -> Option<String> {
-    disk.read(Path::new(path), 1 << 20).ok().map(|bytes| String::from_utf8(bytes).unwrap())
+    disk.read(Path::new(path), 1 << 20)
+        .ok()
+        .map(|bytes| String::from_utf8(bytes).unwrap())
 }
 
 fn disk_with_dir() -> SimDisk {
@@ -46,7 +49,10 @@ fn only_synced_data_survives_a_crash() {
     disk.crash(CrashLoss::Everything);
     assert_eq!(read(&disk, "/d/a").as_deref(), Some("old"));
     assert_eq!(read(&disk, "/d/b"), None, "its directory was not synced");
-    assert!(file.len().is_err(), "a handle from before the crash still works");
+    assert!(
+        file.len().is_err(),
+        "a handle from before the crash still works"
+    );
 }
 
 #[test]
@@ -78,7 +84,8 @@ fn rename_is_atomic() {
         write(disk, "/d/a", "old").sync_data().unwrap();
         disk.sync_dir(Path::new("/d")).unwrap();
         write(disk, "/d/a.tmp", "new").sync_data().unwrap();
-        disk.rename(Path::new("/d/a.tmp"), Path::new("/d/a")).unwrap();
+        disk.rename(Path::new("/d/a.tmp"), Path::new("/d/a"))
+            .unwrap();
     };
     let found = outcomes(build, |disk| read(disk, "/d/a").unwrap_or_default());
     assert_eq!(found, BTreeSet::from(["new".to_owned(), "old".to_owned()]));
@@ -105,10 +112,16 @@ fn writes_are_lost_torn_and_reordered() {
     };
     let found = outcomes(build, |disk| {
         let bytes = (disk as &dyn Disk).read(Path::new("/d/a"), 4096).unwrap();
-        bytes.chunks(512).map(|sector| sector[0].to_string()).collect()
+        bytes
+            .chunks(512)
+            .map(|sector| sector[0].to_string())
+            .collect()
     });
     for expected in ["", "112", "11", "002", "012", "102", "1"] {
-        assert!(found.contains(expected), "{expected:?} never happened: {found:?}");
+        assert!(
+            found.contains(expected),
+            "{expected:?} never happened: {found:?}"
+        );
     }
 }
 
@@ -150,7 +163,11 @@ fn requested_faults_occur() {
     let lost = disk.duplicate();
     lost.sync_dir(Path::new("/d")).unwrap();
     lost.crash(CrashLoss::Everything);
-    assert_eq!(read(&lost, "/d/a").as_deref(), Some(""), "a second sync must not help");
+    assert_eq!(
+        read(&lost, "/d/a").as_deref(),
+        Some(""),
+        "a second sync must not help"
+    );
 
     disk.limit_space(2);
     let full = file.write_all_at(&[IoSlice::new(b"defgh")], 3).unwrap_err();
@@ -176,10 +193,15 @@ fn directories_are_listed_and_renamed() {
     disk.create_dir_all(Path::new("/d/t-0")).unwrap();
     write(&disk, "/d/t-0/a", "a");
     write(&disk, "/d/t-0.b", "b");
-    disk.rename(Path::new("/d/t-0"), Path::new("/d/t-1")).unwrap();
+    disk.rename(Path::new("/d/t-0"), Path::new("/d/t-1"))
+        .unwrap();
 
-    let names: Vec<String> =
-        disk.read_dir(Path::new("/d")).unwrap().into_iter().map(|entry| entry.name).collect();
+    let names: Vec<String> = disk
+        .read_dir(Path::new("/d"))
+        .unwrap()
+        .into_iter()
+        .map(|entry| entry.name)
+        .collect();
     assert_eq!(names, ["t-0.b", "t-1"]);
     assert_eq!(read(&disk, "/d/t-1/a").as_deref(), Some("a"));
 
@@ -233,7 +255,10 @@ fn read_in_memory_at_does_not_read_cold_pages() {
     let disk = disk_with_dir();
     let file = write(&disk, "/d/a", &"a".repeat(10_000));
     let mut byte = [0];
-    let mut look = |position| file.read_in_memory_at(&mut byte, position).map_err(|e| e.kind());
+    let mut look = |position| {
+        file.read_in_memory_at(&mut byte, position)
+            .map_err(|e| e.kind())
+    };
     assert_eq!(look(9_999), Ok(1), "written data is in memory");
 
     disk.drop_page_cache();
@@ -244,7 +269,10 @@ fn read_in_memory_at_does_not_read_cold_pages() {
     assert_eq!(look(12_288), Ok(0), "beyond the end");
 
     let mut many = [0; 10_000];
-    assert_eq!(file.read_in_memory_at(&mut many, 5_000).unwrap(), 8_192 - 5_000);
+    assert_eq!(
+        file.read_in_memory_at(&mut many, 5_000).unwrap(),
+        8_192 - 5_000
+    );
 }
 
 #[test]
@@ -312,7 +340,10 @@ fn delayed_read_does_not_block_writes() {
     let file = write(&disk, "/d/a", "old");
     disk.drop_page_cache();
     let late = file.clone();
-    disk.stall_read(1, Box::new(move |_| late.write_all_at(&[IoSlice::new(b"new")], 0).unwrap()));
+    disk.stall_read(
+        1,
+        Box::new(move |_| late.write_all_at(&[IoSlice::new(b"new")], 0).unwrap()),
+    );
     let mut bytes = [0; 3];
     file.read_at(&mut bytes, 0).unwrap();
     assert_eq!(&bytes, b"new");
@@ -326,16 +357,24 @@ fn direct_writes_must_be_page_aligned() {
     let start = memory.as_ptr().align_offset(PAGE_BYTES);
     let write = |from: usize, len: usize, position: u64| {
         let part = &memory[start + from..][..len];
-        file.write_all_at(&[IoSlice::new(part)], position).map_err(|error| error.kind())
+        file.write_all_at(&[IoSlice::new(part)], position)
+            .map_err(|error| error.kind())
     };
     assert_eq!(write(0, PAGE_BYTES, PAGE_BYTES as u64), Ok(()));
 
     let whole = file.len().unwrap();
-    let misaligned = [(1, PAGE_BYTES, 0), (0, PAGE_BYTES - 1, 0), (0, PAGE_BYTES, 512)];
+    let misaligned = [
+        (1, PAGE_BYTES, 0),
+        (0, PAGE_BYTES - 1, 0),
+        (0, PAGE_BYTES, 512),
+    ];
     for (from, len, position) in misaligned {
         assert_eq!(write(from, len, position), Err(io::ErrorKind::InvalidInput));
     }
 
     assert_eq!(file.len().unwrap(), whole);
-    assert!(file.read_at(&mut [0; 1], 0).is_err(), "direct handles are write-only");
+    assert!(
+        file.read_at(&mut [0; 1], 0).is_err(),
+        "direct handles are write-only"
+    );
 }

@@ -45,7 +45,9 @@ impl EntryChain {
 impl JournalFile {
     fn read_header_bytes(&self, position: u64) -> Result<Option<[u8; HEADER_LEN]>, LogError> {
         let mut header_bytes = [0; HEADER_LEN];
-        Ok(self.try_read_exact(&mut header_bytes, position)?.then_some(header_bytes))
+        Ok(self
+            .try_read_exact(&mut header_bytes, position)?
+            .then_some(header_bytes))
     }
 
     /// Whether the remains of the journal entry `sequence` are at `position`, and not zeros or older entries.
@@ -55,7 +57,9 @@ impl JournalFile {
         sequence: u64,
         directory_id: Uuid,
     ) -> Result<bool, LogError> {
-        let Some(header_bytes) = self.read_header_bytes(position)? else { return Ok(false) };
+        let Some(header_bytes) = self.read_header_bytes(position)? else {
+            return Ok(false);
+        };
         if EntryHeader::has_sequence(&header_bytes, sequence) {
             return Ok(true);
         }
@@ -80,7 +84,13 @@ impl JournalFile {
         let copy_path = self.path.with_file_name(name);
         if !disk.exists(&copy_path) {
             let end_position = self.torn_tail_end(position, sequence)?;
-            torn::save_copy(disk, &*self.file, &self.path, position..end_position, &copy_path);
+            torn::save_copy(
+                disk,
+                &*self.file,
+                &self.path,
+                position..end_position,
+                &copy_path,
+            );
         }
         Ok(())
     }

@@ -47,14 +47,20 @@ fn written(threads: usize) -> (Vec<Vec<u8>>, WriteStats) {
 
     let (mut partitions, bytes) = partitions();
     let done = write_pending(disk, threads, &mut partitions, &bytes).unwrap();
-    assert_eq!(write_pending(disk, threads, &mut partitions, &[]).unwrap(), WriteStats::default());
+    assert_eq!(
+        write_pending(disk, threads, &mut partitions, &[]).unwrap(),
+        WriteStats::default()
+    );
 
     drop(partitions);
     let file = |n: usize, base| {
         let path = Path::new(DATA).join(names::partition_dir("t", i32::try_from(n).unwrap()));
-        disk.read(&path.join(names::segment_file(base, names::LOG)), 1000).unwrap()
+        disk.read(&path.join(names::segment_file(base, names::LOG)), 1000)
+            .unwrap()
     };
-    let files = (0..200).flat_map(|n| [file(n, Offset(0)), file(n, Offset(9))]).collect();
+    let files = (0..200)
+        .flat_map(|n| [file(n, Offset(0)), file(n, Offset(9))])
+        .collect();
     (files, done)
 }
 
@@ -64,12 +70,25 @@ fn several_threads_write_the_same_as_one() {
     let (_, bytes) = partitions();
     let part = |begin: usize, len| bytes[begin..begin + len].to_vec();
     for (n, files) in files.chunks(2).enumerate() {
-        assert_eq!(files[0], [part(n, 10), part(300 + n, 5), part(700 + n, 1)].concat());
+        assert_eq!(
+            files[0],
+            [part(n, 10), part(300 + n, 5), part(700 + n, 1)].concat()
+        );
         let over = [part(1000 + n, 10), part(2000 + n, 3), part(1013 + n, 17)].concat();
         let after_gap = [vec![0], part(2100 + n, 1)].concat();
-        assert_eq!(files[1], [over, after_gap].concat(), "an intact write after a gap is kept");
+        assert_eq!(
+            files[1],
+            [over, after_gap].concat(),
+            "an intact write after a gap is kept"
+        );
     }
-    assert_eq!(done, WriteStats { bytes: 200 * 50, has_skipped_writes: false });
+    assert_eq!(
+        done,
+        WriteStats {
+            bytes: 200 * 50,
+            has_skipped_writes: false
+        }
+    );
     assert_eq!(written(4), (files, done));
 }
 
@@ -100,15 +119,26 @@ fn the_first_topic_to_write_owns_a_directory() {
 
         let bytes: Vec<u8> = (0..200).collect();
         let done = write_pending(disk, threads, &mut both, &bytes).unwrap();
-        assert_eq!(done, WriteStats { bytes: 100, has_skipped_writes: true });
+        assert_eq!(
+            done,
+            WriteStats {
+                bytes: 100,
+                has_skipped_writes: true
+            }
+        );
 
         for (n, pair) in both.chunks(2).enumerate() {
             assert_eq!(
                 pair.iter().map(|it| it.dir_state).collect::<Vec<_>>(),
                 [DirState::OtherTopic, DirState::Ready]
             );
-            let segment = pair[1].path.join(names::segment_file(Offset::ZERO, names::LOG));
-            assert_eq!(disk.read(&segment, 10).unwrap(), [u8::try_from(n * 2).unwrap()]);
+            let segment = pair[1]
+                .path
+                .join(names::segment_file(Offset::ZERO, names::LOG));
+            assert_eq!(
+                disk.read(&segment, 10).unwrap(),
+                [u8::try_from(n * 2).unwrap()]
+            );
         }
     }
 }
@@ -145,7 +175,11 @@ fn owners_of_directories_are_found_without_writing() {
     disk.create_dir_all(&dir.join("t-2")).unwrap();
     let before = sim.disk.change_count();
     let topics = [(0, "t"), (1, "t"), (2, "t"), (3, "t"), (0, "../t")];
-    let partitions = || topics.iter().map(|(number, topic)| ((ours, *number), (*topic).to_owned()));
+    let partitions = || {
+        topics
+            .iter()
+            .map(|(number, topic)| ((ours, *number), (*topic).to_owned()))
+    };
     let owners = DirTopicIds::read(disk, dir, partitions());
     assert_eq!(sim.disk.change_count(), before);
 
@@ -154,9 +188,16 @@ fn owners_of_directories_are_found_without_writing() {
             PartitionReplay::new(dir, key, &topic, &owners).dir_state
         };
         let known = [DirState::Ready, DirState::OtherTopic];
-        let known = if owners.0.is_empty() { [DirState::Unknown; 2] } else { known };
-        let all =
-            [&known[..], &[DirState::Unknown, DirState::Unknown, DirState::OtherTopic]].concat();
+        let known = if owners.0.is_empty() {
+            [DirState::Unknown; 2]
+        } else {
+            known
+        };
+        let all = [
+            &known[..],
+            &[DirState::Unknown, DirState::Unknown, DirState::OtherTopic],
+        ]
+        .concat();
         assert_eq!(partitions().map(state).collect::<Vec<_>>(), all);
     }
 }

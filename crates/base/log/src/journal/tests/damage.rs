@@ -56,11 +56,20 @@ fn the_journal_of_another_log_directory_is_refused() {
     crash(&sim, (log, dir));
     let meta = Path::new(DATA).join("meta.properties");
     let text = (&*sim.disk as &dyn Disk).read(&meta, 1000).unwrap();
-    let at = text.windows(13).position(|part| part == b"directory.id=").unwrap() + 14;
+    let at = text
+        .windows(13)
+        .position(|part| part == b"directory.id=")
+        .unwrap()
+        + 14;
     assert!(sim.disk.flip_bit(&meta, at as u64, 0));
     let opened = LogDir::open_with(&sim.env(), Path::new(DATA), 1, None, sizes());
-    let error = opened.expect_err("the record would be lost silently").to_string();
-    assert!(error.contains("0000.journal") && error.contains("directory.id"), "{error}");
+    let error = opened
+        .expect_err("the record would be lost silently")
+        .to_string();
+    assert!(
+        error.contains("0000.journal") && error.contains("directory.id"),
+        "{error}"
+    );
 }
 
 #[test]
@@ -112,11 +121,18 @@ fn marks_do_not_lower_the_durable_end_of_batches_in_the_same_entry() {
     // After this checkpoint, the journal has nothing of the log, which was not opened.
     open(&sim).checkpoint().unwrap();
     sim.disk.crash(CrashLoss::Everything);
-    let len = (&*sim.disk as &dyn Disk).read(&segment(), 1000).unwrap().len() as u64;
+    let len = (&*sim.disk as &dyn Disk)
+        .read(&segment(), 1000)
+        .unwrap()
+        .len() as u64;
     assert!(sim.disk.flip_bit(&segment(), len - 1, 0));
 
     let log = opened(&sim);
-    assert_eq!((log.log_start(), log.log_end()), (Offset(1), Offset(2)), "nothing was truncated");
+    assert_eq!(
+        (log.log_start(), log.log_end()),
+        (Offset(1), Offset(2)),
+        "nothing was truncated"
+    );
     assert_eq!(damaged(&log), [(1, 2)]);
 }
 
@@ -148,10 +164,13 @@ fn mark_previous_as_under_way(disk: &SimDisk, entry: u64) {
     let file = disk.open(&first_file(), OpenMode::Write).unwrap();
     let mut page = vec![0; 4096];
     file.read_exact_at(&mut page, entry * 4096).unwrap();
-    let header =
-        entry::EntryHeader { in_flight_before: 1, ..entry::EntryHeader::parse(&page).unwrap() };
+    let header = entry::EntryHeader {
+        in_flight_before: 1,
+        ..entry::EntryHeader::parse(&page).unwrap()
+    };
     let body = &page[HEADER_LEN..usize::try_from(header.len).unwrap()];
-    file.write_all_at(&[IoSlice::new(&header.encode(&[body]))], entry * 4096).unwrap();
+    file.write_all_at(&[IoSlice::new(&header.encode(&[body]))], entry * 4096)
+        .unwrap();
 }
 
 #[test]
@@ -163,7 +182,11 @@ fn an_entry_does_not_prove_one_that_was_still_under_way() {
         crash(&sim, (log, dir));
         mark_previous_as_under_way(&sim.disk, 2);
         flip(&sim.disk, 1);
-        assert_eq!(journal_damage(&sim.disk, directory), damage, "{entries} entries");
+        assert_eq!(
+            journal_damage(&sim.disk, directory),
+            damage,
+            "{entries} entries"
+        );
         assert_eq!(opened(&sim).log_end(), Offset(left), "{entries} entries");
     }
 }

@@ -16,7 +16,10 @@ fn kill<T>(sim: &Sim, handles: T) {
 
 /// Cuts the power after the system has written `durable-ends` back, but nothing else.
 fn crash_after_write_back<T>(sim: &Sim, handles: T) {
-    let file = sim.disk.open(&Path::new(DATA).join(DURABLE_ENDS), OpenMode::Write).unwrap();
+    let file = sim
+        .disk
+        .open(&Path::new(DATA).join(DURABLE_ENDS), OpenMode::Write)
+        .unwrap();
     file.sync_data().unwrap();
     sim.disk.sync_dir(Path::new(DATA)).unwrap();
     crash(sim, handles);
@@ -28,11 +31,15 @@ fn torn_copies(sim: &Sim, dir: &str) -> Vec<Vec<u8>> {
     let dir = Path::new(DATA).join(dir);
     let entries = disk.read_dir(&dir).unwrap().into_iter();
     let copies = entries.filter(|entry| entry.name.ends_with(TORN));
-    copies.map(|entry| disk.read(&dir.join(entry.name), 1 << 20).unwrap()).collect()
+    copies
+        .map(|entry| disk.read(&dir.join(entry.name), 1 << 20).unwrap())
+        .collect()
 }
 
 fn contains(bytes: &[u8], text: &str) -> bool {
-    bytes.windows(text.len()).any(|part| part == text.as_bytes())
+    bytes
+        .windows(text.len())
+        .any(|part| part == text.as_bytes())
 }
 
 #[test]
@@ -43,7 +50,11 @@ fn damage_to_the_last_entry_is_quarantined_and_its_offsets_are_not_reused() {
     flip(&sim.disk, 2);
 
     let log = opened(&sim);
-    assert_eq!(damaged(&log), [(2, 3)], "an acknowledged record has vanished without a word");
+    assert_eq!(
+        damaged(&log),
+        [(2, 3)],
+        "an acknowledged record has vanished without a word"
+    );
     assert_eq!(append(&log, "new"), Offset(3));
 }
 
@@ -52,7 +63,11 @@ fn a_journal_that_has_lost_its_end_is_damaged() {
     let (sim, dir, log) = started();
     commit_each(&log, 0..3);
     crash_after_write_back(&sim, (log, dir));
-    sim.disk.open(&first_file(), OpenMode::Write).unwrap().set_len(4096).unwrap();
+    sim.disk
+        .open(&first_file(), OpenMode::Write)
+        .unwrap()
+        .set_len(4096)
+        .unwrap();
     assert_eq!(damaged(&opened(&sim)), [(1, 3)]);
 }
 
@@ -88,10 +103,17 @@ fn damage_to_the_last_large_append_is_quarantined_and_can_be_repaired() {
     // A start that does not open the partition must not forget how far it was durable.
     kill(&sim, open(&sim));
     let log = opened(&sim);
-    assert_eq!(damaged(&log), [(1, 2)], "an acknowledged record was cut off as a torn write");
+    assert_eq!(
+        damaged(&log),
+        [(1, 2)],
+        "an acknowledged record was cut off as a torn write"
+    );
 
     let mut repair = crate::RangeRepair::new(log.damaged_ranges().remove(0));
-    assert_eq!(log.repair(&mut repair, intact).unwrap(), crate::RepairOutcome::Complete);
+    assert_eq!(
+        log.repair(&mut repair, intact).unwrap(),
+        crate::RepairOutcome::Complete
+    );
     assert_eq!(records(&log), [large(), large()]);
 }
 
@@ -144,11 +166,19 @@ fn without_a_recorded_end_the_bytes_of_the_last_entry_are_kept() {
 
         for _ in 0..2 {
             let log = opened(&sim);
-            assert_eq!((records(&log), damaged(&log)), (vec!["earlier".to_owned()], vec![]));
+            assert_eq!(
+                (records(&log), damaged(&log)),
+                (vec!["earlier".to_owned()], vec![])
+            );
             crash(&sim, log);
         }
-        let [copy] = &torn_copies(&sim, DIR_NAME)[..] else { panic!("byte {byte}: not one copy") };
-        assert!(contains(copy, "torn or damaged") && !contains(copy, "earlier"), "byte {byte}");
+        let [copy] = &torn_copies(&sim, DIR_NAME)[..] else {
+            panic!("byte {byte}: not one copy")
+        };
+        assert!(
+            contains(copy, "torn or damaged") && !contains(copy, "earlier"),
+            "byte {byte}"
+        );
     }
 }
 

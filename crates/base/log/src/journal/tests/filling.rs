@@ -5,7 +5,11 @@ use super::*;
 /// Opens a journal with files that have room for many entries.
 fn started_with_large_files() -> (Sim, LogDir, Arc<Log>) {
     let sim = Sim::new(1);
-    let sizes = JournalConfig { file_bytes: 1 << 20, partition_bytes_max: 1 << 20, ..sizes() };
+    let sizes = JournalConfig {
+        file_bytes: 1 << 20,
+        partition_bytes_max: 1 << 20,
+        ..sizes()
+    };
     let dir = LogDir::open_with(&sim.env(), Path::new(DATA), 1, None, sizes).unwrap();
     let log = topic(&dir, 1);
     (sim, dir, log)
@@ -16,7 +20,11 @@ fn is_short(log: &Log) -> bool {
 }
 
 fn len(sim: &Sim, path: &Path) -> u64 {
-    (&*sim.disk as &dyn Disk).open(path, OpenMode::Read).unwrap().len().unwrap()
+    (&*sim.disk as &dyn Disk)
+        .open(path, OpenMode::Read)
+        .unwrap()
+        .len()
+        .unwrap()
 }
 
 /// Appends enough for an entry that is larger than the part of a file that is filled at first.
@@ -42,7 +50,10 @@ fn commits_do_not_grow_a_file_that_is_filled_ahead() {
     }
 
     assert_eq!(len(&sim, &first_file()), 1 << 20);
-    assert!((8..16).contains(&filled), "a megabyte was filled in {filled} steps");
+    assert!(
+        (8..16).contains(&filled),
+        "a megabyte was filled in {filled} steps"
+    );
 }
 
 #[test]
@@ -51,7 +62,10 @@ fn the_next_file_is_created_before_the_current_one_is_full() {
     let second = Path::new(DATA).join(DIR_NAME).join("0001.journal");
     commit_each(&log, 0..2);
     dir.zero_fill_journal().unwrap();
-    assert!(!sim.disk.exists(&second), "the first file has plenty of room");
+    assert!(
+        !sim.disk.exists(&second),
+        "the first file has plenty of room"
+    );
 
     commit_each(&log, 2..7);
     dir.zero_fill_journal().unwrap();
@@ -94,7 +108,10 @@ fn a_commit_that_grows_its_file_waits_for_the_filling() {
     let gap = journal.begin_zero_fill().unwrap().unwrap();
     commit(&log, "within what is filled");
     append_much(&log);
-    assert!(journal.waits_for_zero_fill(), "the zeros could overwrite the entry");
+    assert!(
+        journal.waits_for_zero_fill(),
+        "the zeros could overwrite the entry"
+    );
 
     std::thread::scope(|scope| {
         let committing = scope.spawn(|| log.commit().unwrap());
@@ -119,7 +136,10 @@ fn a_full_disk_only_ends_the_filling() {
     sim.disk.limit_space(1 << 20);
     journal_of(&log)
         .free_space
-        .record_disk_full(&LogError::Full { path: first_file(), doing: "write" });
+        .record_disk_full(&LogError::Full {
+            path: first_file(),
+            doing: "write",
+        });
     assert!(!is_short(&log), "no zeros are written on a full disk");
 
     journal_of(&log).free_space.measure();

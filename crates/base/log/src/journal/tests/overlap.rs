@@ -8,7 +8,10 @@ fn begin<const N: usize>(log: &Log, values: [&str; N]) -> [JournalCommit; N] {
     commit(log, "first");
     values.map(|value| {
         append(log, value);
-        journal_of(log).begin_commit().unwrap().expect("the commit may begin")
+        journal_of(log)
+            .begin_commit()
+            .unwrap()
+            .expect("the commit may begin")
     })
 }
 
@@ -23,7 +26,10 @@ fn finish(log: &Log, commit: JournalCommit) -> Offset {
 fn an_entry_counts_only_when_all_before_it_are_durable() {
     let (sim, dir, log) = started();
     let [a, b, c, d] = begin(&log, ["a", "b", "c", "d"]);
-    assert_eq!([d, b, a, c].map(|commit| finish(&log, commit).0), [1, 1, 3, 5]);
+    assert_eq!(
+        [d, b, a, c].map(|commit| finish(&log, commit).0),
+        [1, 1, 3, 5]
+    );
     crash(&sim, (dir, log));
     assert_eq!(records(&opened(&sim)), ["first", "a", "b", "c", "d"]);
 }
@@ -51,13 +57,20 @@ fn an_entry_after_a_torn_one_does_not_return_when_its_file_is_reused() {
     let dir = open(&sim);
     dir.checkpoint().unwrap();
     let others = [2, 3, 4].map(|number| topic(&dir, number));
-    others.iter().for_each(|log| _ = append(log, &"x".repeat(1800)));
+    others
+        .iter()
+        .for_each(|log| _ = append(log, &"x".repeat(1800)));
     dir.commit_journal().unwrap();
     crash(&sim, (dir, others));
 
     let journal_dir = Path::new(DATA).join(DIR_NAME);
-    let chain =
-        EntryChain::read(&*sim.disk, &journal_dir, directory, journal_start(&sim.disk)..0).unwrap();
+    let chain = EntryChain::read(
+        &*sim.disk,
+        &journal_dir,
+        directory,
+        journal_start(&sim.disk)..0,
+    )
+    .unwrap();
     assert_eq!(chain.next_sequence, 3, "the orphan had that number");
     assert_eq!(records(&opened(&sim)), ["first"]);
 }
@@ -68,7 +81,9 @@ fn entries_are_written_again_from_one_that_found_the_disk_full() {
     let [a, b, c] = begin(&log, ["a", "b", "c"]);
     finish(&log, c);
     // As on a file system that copies on write, the next write then needs new blocks.
-    let file = (&*sim.disk as &dyn Disk).open(&first_file(), OpenMode::Write).unwrap();
+    let file = (&*sim.disk as &dyn Disk)
+        .open(&first_file(), OpenMode::Write)
+        .unwrap();
     file.set_len(2 * 4096).unwrap();
     sim.disk.limit_space(0);
     assert!(journal_of(&log).finish_commit(b).unwrap_err().is_full());
@@ -87,7 +102,11 @@ fn the_first_entry_of_a_file_is_also_repeated_alone() {
     dir.checkpoint().unwrap();
     commit_each(&log, 9..16);
     append(&log, "begins the first file again");
-    (&*sim.disk as &dyn Disk).open(&first_file(), OpenMode::Write).unwrap().set_len(0).unwrap();
+    (&*sim.disk as &dyn Disk)
+        .open(&first_file(), OpenMode::Write)
+        .unwrap()
+        .set_len(0)
+        .unwrap();
     sim.disk.limit_space(0);
     assert!(dir.commit_journal().unwrap_err().is_full());
 

@@ -32,12 +32,19 @@ fn damage_to_the_last_entry_is_detected_once_it_is_proven() {
     let start = journal_start(&sim.disk);
     flip(&sim.disk, start - 1);
 
-    assert_eq!(journal_damage(&sim.disk, directory), [((start - 1) * 4096, (start, start))]);
+    assert_eq!(
+        journal_damage(&sim.disk, directory),
+        [((start - 1) * 4096, (start, start))]
+    );
     let dir = open(&sim);
     for number in [1, 2] {
         let log = topic(&dir, number);
         assert_eq!(damaged(&log), [(1, 3)]);
-        assert_eq!(append(&log, "new"), Offset(3), "offsets of lost records are not reused");
+        assert_eq!(
+            append(&log, "new"),
+            Offset(3),
+            "offsets of lost records are not reused"
+        );
     }
 }
 
@@ -74,7 +81,10 @@ fn entries_without_batches_are_proven_too() {
     crash(&sim, (log, dir));
     let copy = sim.disk.duplicate();
     let opened = open(&sim);
-    assert!(!opened.needs_recovery(Uuid::from_u128(1), 0), "the proof revives no partition");
+    assert!(
+        !opened.needs_recovery(Uuid::from_u128(1), 0),
+        "the proof revives no partition"
+    );
 
     drop(opened);
     flip(&copy, 1);
@@ -121,7 +131,9 @@ fn a_busy_journal_still_marks_idle_partitions() {
     crash(&sim, (busy, other, dir));
     flip(&sim.disk, 0);
     let dir = open(&sim);
-    let error = dir.open_log("t2", 0, Uuid::from_u128(2), LogConfig::default()).unwrap_err();
+    let error = dir
+        .open_log("t2", 0, Uuid::from_u128(2), LogConfig::default())
+        .unwrap_err();
     assert!(matches!(error, LogError::TailMissing { .. }), "{error}");
 }
 
@@ -141,7 +153,11 @@ fn appends_that_bypassed_the_journal_are_marked_too() {
     assert!(sim.disk.flip_bit(&segment(), 100, 3));
     let log = opened(&sim);
     log.scrub(&crate::Unthrottled).unwrap();
-    assert_eq!((log.log_end(), damaged(&log)), (Offset(1), vec![(0, 1)]), "nothing was truncated");
+    assert_eq!(
+        (log.log_end(), damaged(&log)),
+        (Offset(1), vec![(0, 1)]),
+        "nothing was truncated"
+    );
 }
 
 /// If a log was truncated or deleted after it was marked, it must not look as if it had lost
@@ -157,7 +173,10 @@ fn marks_do_not_outlive_a_truncation() {
     log.truncate_to(Offset(1)).unwrap();
     crash(&sim, (log, dir));
     let log = opened(&sim);
-    assert_eq!((records(&log), damaged(&log)), (vec!["0".to_owned()], vec![]));
+    assert_eq!(
+        (records(&log), damaged(&log)),
+        (vec!["0".to_owned()], vec![])
+    );
 }
 
 /// The entry that defines the partition for its file is damaged. Later entries are still used,
@@ -172,7 +191,10 @@ fn later_entries_survive_the_loss_of_a_definition() {
     crash(&sim, (log, dir));
     flip(&sim.disk, 0);
     let log = opened(&sim);
-    assert_eq!((records(&log), damaged(&log)), (vec!["defines".into(), "later".into()], vec![]));
+    assert_eq!(
+        (records(&log), damaged(&log)),
+        (vec!["defines".into(), "later".into()], vec![])
+    );
 }
 
 /// With the definition, the marks would be lost too, and recovery would truncate the log as if none
@@ -207,6 +229,9 @@ fn a_proof_entry_raises_the_recovery_point_to_what_is_synced() {
     prove(&dir);
     crash(&sim, (log, dir));
     let log = opened(&sim);
-    assert_eq!((log.synced_end(), log.durable_end()), (Offset(1), Offset(2)));
+    assert_eq!(
+        (log.synced_end(), log.durable_end()),
+        (Offset(1), Offset(2))
+    );
     assert_eq!(records(&log), ["synced", "only in the journal"]);
 }

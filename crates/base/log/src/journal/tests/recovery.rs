@@ -7,7 +7,9 @@ fn a_deleted_partition_is_not_replayed_but_its_successor_is() {
     let (sim, dir, log) = started();
     commit(&log, "old");
     dir.delete_log(&log).unwrap();
-    let next = dir.open_log("t1", 0, Uuid::from_u128(99), LogConfig::default()).unwrap();
+    let next = dir
+        .open_log("t1", 0, Uuid::from_u128(99), LogConfig::default())
+        .unwrap();
     commit(&next, "new");
     let gone = topic(&dir, 2);
     commit(&gone, "gone");
@@ -16,7 +18,9 @@ fn a_deleted_partition_is_not_replayed_but_its_successor_is() {
 
     let dir = open(&sim);
     assert!(!sim.disk.exists(&Path::new(DATA).join("t2-0")));
-    let next = dir.open_log("t1", 0, Uuid::from_u128(99), LogConfig::default()).unwrap();
+    let next = dir
+        .open_log("t1", 0, Uuid::from_u128(99), LogConfig::default())
+        .unwrap();
     assert_eq!(records(&next), ["new"]);
 }
 
@@ -24,7 +28,10 @@ fn a_deleted_partition_is_not_replayed_but_its_successor_is() {
 fn truncated_records_are_not_replayed() {
     let sim = Sim::new(1);
     let dir = open(&sim);
-    let config = LogConfig { segment_bytes: 150, ..LogConfig::default() };
+    let config = LogConfig {
+        segment_bytes: 150,
+        ..LogConfig::default()
+    };
     let log = topic_with(&dir, 1, config.clone());
     for n in 0..6 {
         append(&log, &n.to_string());

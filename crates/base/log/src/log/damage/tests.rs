@@ -20,7 +20,11 @@ const BATCH: u64 = 72;
 
 fn config() -> LogConfig {
     let segment_bytes = u32::try_from(4 * BATCH).unwrap();
-    LogConfig { segment_bytes, retention_ms: None, ..LogConfig::default() }
+    LogConfig {
+        segment_bytes,
+        retention_ms: None,
+        ..LogConfig::default()
+    }
 }
 
 fn filled() -> Bench {
@@ -46,11 +50,17 @@ fn flip(sim: &Sim, record: i64, byte: u64) {
 
 fn set_len(sim: &Sim, segment: i64, len: u64) {
     let disk = &*sim.disk as &dyn env::Disk;
-    disk.open(&path(segment), OpenMode::Write).unwrap().set_len(len).unwrap();
+    disk.open(&path(segment), OpenMode::Write)
+        .unwrap()
+        .set_len(len)
+        .unwrap();
 }
 
 fn damaged(log: &Log) -> Vec<(i64, i64)> {
-    log.damaged_ranges().iter().map(|range| (range.start_offset.0, range.end_offset.0)).collect()
+    log.damaged_ranges()
+        .iter()
+        .map(|range| (range.start_offset.0, range.end_offset.0))
+        .collect()
 }
 
 /// The records that a reader gets if it continues after each damaged range. Checks that the size of
@@ -103,9 +113,17 @@ fn a_scrub_finds_damage_anywhere_and_reports_it_once() {
             let bench = filled();
             flip(&bench.sim, record, byte);
             let done = bench.log.scrub(&Unthrottled).unwrap();
-            let expected = ScrubReport { segments: 3, bytes: 10 * BATCH, new_damaged_ranges: 1 };
+            let expected = ScrubReport {
+                segments: 3,
+                bytes: 10 * BATCH,
+                new_damaged_ranges: 1,
+            };
             assert_eq!(done, expected, "byte {byte} of {record}");
-            assert_eq!(damaged(&bench.log), [(record, record + 1)], "byte {byte} of {record}");
+            assert_eq!(
+                damaged(&bench.log),
+                [(record, record + 1)],
+                "byte {byte} of {record}"
+            );
             assert_eq!(readable(&bench.log), without(record..record + 1));
             assert_eq!(bench.log.scrub(&Unthrottled).unwrap().new_damaged_ranges, 0);
 
@@ -131,18 +149,43 @@ fn a_scrub_finds_damage_anywhere_and_reports_it_once() {
 fn a_read_that_finds_damage_schedules_an_examination() {
     let bench = filled();
     flip(&bench.sim, 5, 16);
-    assert_eq!(bench.log.read(Offset(4), Offset(7), 100).unwrap().next_offset, Offset(5));
+    assert_eq!(
+        bench
+            .log
+            .read(Offset(4), Offset(7), 100)
+            .unwrap()
+            .next_offset,
+        Offset(5)
+    );
     let error = bench.log.read(Offset(5), Offset(7), 100).unwrap_err();
     assert!(error.is_damage(), "{error}");
-    assert!(damaged(&bench.log).is_empty(), "the reader does not examine the segment itself");
+    assert!(
+        damaged(&bench.log).is_empty(),
+        "the reader does not examine the segment itself"
+    );
     assert_eq!(bench.dir.scrub_suspect_segments(&Unthrottled), 1);
     assert_eq!(damaged(&bench.log), [(5, 6)]);
-    assert_eq!(bench.dir.scrub_suspect_segments(&Unthrottled), 0, "it is examined only once");
+    assert_eq!(
+        bench.dir.scrub_suspect_segments(&Unthrottled),
+        0,
+        "it is examined only once"
+    );
 
     let slice = bench.log.read(Offset(4), Offset(10), usize::MAX).unwrap();
-    assert_eq!(slice.next_offset, Offset(5), "a read stops before the damage");
-    let error = bench.log.read(Offset(5), Offset(10), usize::MAX).unwrap_err().to_string();
-    assert!(error.contains("/data/t-0") && error.contains("go on from 6"), "{error}");
+    assert_eq!(
+        slice.next_offset,
+        Offset(5),
+        "a read stops before the damage"
+    );
+    let error = bench
+        .log
+        .read(Offset(5), Offset(10), usize::MAX)
+        .unwrap_err()
+        .to_string();
+    assert!(
+        error.contains("/data/t-0") && error.contains("go on from 6"),
+        "{error}"
+    );
     assert_eq!(readable(&bench.log), without(5..6));
 }
 
@@ -170,7 +213,11 @@ fn recovery_continues_after_damage() {
             let last = if clean && record == 9 { 9..10 } else { last };
             let bench = Bench::on(sim, config());
             assert_eq!(bench.log.log_end(), Offset(10), "nothing was truncated");
-            assert_eq!(damaged(&bench.log), [(last.start, last.end)], "{record} {byte} {clean}");
+            assert_eq!(
+                damaged(&bench.log),
+                [(last.start, last.end)],
+                "{record} {byte} {clean}"
+            );
             assert_eq!(readable(&bench.log), without(last));
             assert_eq!(bench.append(&["10"]).first_offset, Offset(10));
             assert_eq!(readable(&bench.log).last(), Some(&10));
@@ -182,17 +229,32 @@ fn recovery_continues_after_damage() {
 /// After a gap, the offsets of a damaged batch are unknown, and may reach past the durable end.
 #[test]
 fn a_damaged_header_before_a_gap_leaves_the_later_batches_readable() {
-    let cleanup = CleanupPolicy { delete: false, compact: true };
-    let config = LogConfig { cleanup, uses_journal: false, ..LogConfig::default() };
-    let durable_to =
-        |end| CheckpointOffsets { durable_end: Offset(end), ..CheckpointOffsets::default() };
+    let cleanup = CleanupPolicy {
+        delete: false,
+        compact: true,
+    };
+    let config = LogConfig {
+        cleanup,
+        uses_journal: false,
+        ..LogConfig::default()
+    };
+    let durable_to = |end| CheckpointOffsets {
+        durable_end: Offset(end),
+        ..CheckpointOffsets::default()
+    };
     // The base offset, the length and the format version.
     for byte in [1, 10, 16] {
         let bench = Bench::new(config.clone());
         for base in [0, 3, 6, 9] {
             bench.copy(base, 0, &[&base.to_string()]).unwrap();
             if base == 3 {
-                bench.log.journal.as_ref().unwrap().commit_offsets(durable_to(4)).unwrap();
+                bench
+                    .log
+                    .journal
+                    .as_ref()
+                    .unwrap()
+                    .commit_offsets(durable_to(4))
+                    .unwrap();
             }
         }
         bench.log.sync().unwrap();
@@ -219,7 +281,8 @@ fn extra_bytes_at_the_end_of_a_segment_are_not_served() {
     let disk = &*sim.disk as &dyn env::Disk;
     let stray = disk.read(&path(0), 1000).unwrap();
     let file = disk.open(&path(4), OpenMode::Write).unwrap();
-    file.write_all_at(&[std::io::IoSlice::new(&stray[..72])], 4 * BATCH).unwrap();
+    file.write_all_at(&[std::io::IoSlice::new(&stray[..72])], 4 * BATCH)
+        .unwrap();
     file.sync_data().unwrap();
 
     let bench = Bench::on(sim, config());
@@ -227,7 +290,13 @@ fn extra_bytes_at_the_end_of_a_segment_are_not_served() {
     let damages = bench.log.damaged_ranges();
     let places: Vec<_> = damages
         .iter()
-        .map(|range| (range.segment_base_offset.0, range.start_offset.0, range.end_offset.0))
+        .map(|range| {
+            (
+                range.segment_base_offset.0,
+                range.start_offset.0,
+                range.end_offset.0,
+            )
+        })
         .collect();
     assert_eq!(places, [(4, 8, 8)], "the range has bytes but no offsets");
 
@@ -249,7 +318,10 @@ fn offsets_of_a_lost_durable_end_are_not_reused() {
             let bench = Bench::on(sim.clone(), config());
             assert_eq!(damaged(&bench.log), [(first, 10)], "{len} bytes left");
             assert_eq!(bench.log.log_end(), Offset(10 + round));
-            assert_eq!(bench.append(&[&(10 + round).to_string()]).first_offset, Offset(10 + round));
+            assert_eq!(
+                bench.append(&[&(10 + round).to_string()]).first_offset,
+                Offset(10 + round)
+            );
             bench.log.sync().unwrap();
             assert_eq!(bench.log.scrub(&Unthrottled).unwrap().new_damaged_ranges, 0);
             drop(bench);
@@ -269,10 +341,15 @@ fn a_missing_segment_leaves_the_others_readable() {
         let sim = bench.sim.clone();
         drop(bench);
         sim.disk.crash(CrashLoss::Nothing);
-        (&*sim.disk as &dyn env::Disk).remove_file(&path(segment)).unwrap();
+        (&*sim.disk as &dyn env::Disk)
+            .remove_file(&path(segment))
+            .unwrap();
 
         let bench = Bench::on(sim, config());
-        assert_eq!((bench.log.log_start(), bench.log.log_end()), (Offset(0), Offset(10)));
+        assert_eq!(
+            (bench.log.log_start(), bench.log.log_end()),
+            (Offset(0), Offset(10))
+        );
         let found = bench.log.scrub(&Unthrottled).unwrap().new_damaged_ranges;
         assert!(found == 1 || !damaged(&bench.log).is_empty());
         assert_eq!(damaged(&bench.log), [(gone.start, gone.end)]);
@@ -288,11 +365,19 @@ fn a_directory_without_segments_is_not_taken_for_an_empty_log() {
     let sim = bench.sim.clone();
     drop(bench);
     sim.disk.crash(CrashLoss::Nothing);
-    (&*sim.disk as &dyn env::Disk).remove_dir_all(Path::new(PARTITION_DIR)).unwrap();
+    (&*sim.disk as &dyn env::Disk)
+        .remove_dir_all(Path::new(PARTITION_DIR))
+        .unwrap();
     for start in 1..=3 {
         let dir = LogDir::open(&sim.env(), Path::new("/data"), 1).unwrap();
-        let error = dir.open_log("t", 0, TOPIC, config()).map(|log| log.log_end()).unwrap_err();
-        assert!(matches!(error, LogError::TailMissing { .. }), "start {start}: {error}");
+        let error = dir
+            .open_log("t", 0, TOPIC, config())
+            .map(|log| log.log_end())
+            .unwrap_err();
+        assert!(
+            matches!(error, LogError::TailMissing { .. }),
+            "start {start}: {error}"
+        );
     }
 }
 
@@ -322,11 +407,17 @@ fn retention_removes_the_damage_of_deleted_segments() {
     bench.log.scrub(&Unthrottled).unwrap();
     assert_eq!(damaged(&bench.log), [(2, 3), (5, 6)]);
 
-    bench.log.set_config(LogConfig { retention_bytes: Some(6 * BATCH), ..config() });
+    bench.log.set_config(LogConfig {
+        retention_bytes: Some(6 * BATCH),
+        ..config()
+    });
     assert_eq!(bench.log.apply_retention().unwrap().segments_deleted, 1);
     assert_eq!(damaged(&bench.log), [(5, 6)]);
 
-    bench.log.set_config(LogConfig { retention_bytes: Some(0), ..config() });
+    bench.log.set_config(LogConfig {
+        retention_bytes: Some(0),
+        ..config()
+    });
     bench.log.apply_retention().unwrap();
     assert!(damaged(&bench.log).is_empty());
 
@@ -347,11 +438,21 @@ fn deleted_segments_that_a_crash_restores_are_not_damage() {
 
     // Of two deletions, only the second reached the disk. Without a snapshot, the first segment is
     // left to retention.
-    (&*sim.disk as &dyn env::Disk).remove_file(&path(4)).unwrap();
+    (&*sim.disk as &dyn env::Disk)
+        .remove_file(&path(4))
+        .unwrap();
     let snapshot = Path::new(PARTITION_DIR).join(names::segment_file(Offset(8), names::SNAPSHOT));
-    (&*sim.disk as &dyn env::Disk).remove_file(&snapshot).unwrap();
+    (&*sim.disk as &dyn env::Disk)
+        .remove_file(&snapshot)
+        .unwrap();
     let bench = Bench::on(sim, config());
-    let bases: Vec<i64> = bench.log.segments.load().iter().map(|one| one.base_offset.0).collect();
+    let bases: Vec<i64> = bench
+        .log
+        .segments
+        .load()
+        .iter()
+        .map(|one| one.base_offset.0)
+        .collect();
     assert_eq!(bases, [0, 8]);
     assert_eq!(bench.log.scrub(&Unthrottled).unwrap().new_damaged_ranges, 0);
     assert_eq!(readable(&bench.log), [9]);
@@ -364,7 +465,11 @@ fn a_truncation_forgets_damage_after_the_new_end() {
         flip(&bench.sim, 5, 66);
         bench.log.scrub(&Unthrottled).unwrap();
         bench.log.truncate_to(Offset(to)).unwrap();
-        assert_eq!((bench.log.log_end(), damaged(&bench.log).len()), (Offset(end), left), "{to}");
+        assert_eq!(
+            (bench.log.log_end(), damaged(&bench.log).len()),
+            (Offset(end), left),
+            "{to}"
+        );
 
         for n in end..12 {
             assert_eq!(bench.append(&[&n.to_string()]).first_offset, Offset(n));
@@ -390,7 +495,10 @@ fn a_truncation_forgets_damage_after_the_new_end() {
     assert_eq!(damaged(&bench.log), [(5, 8)]);
 
     bench.log.truncate_to(Offset(7)).unwrap();
-    assert_eq!((bench.log.log_end(), damaged(&bench.log)), (Offset(5), Vec::new()));
+    assert_eq!(
+        (bench.log.log_end(), damaged(&bench.log)),
+        (Offset(5), Vec::new())
+    );
     assert_eq!(bench.append(&["5"]).first_offset, Offset(5));
     assert_eq!(readable(&bench.log), [0, 1, 2, 3, 4, 5]);
 }
@@ -402,9 +510,18 @@ fn compaction_leaves_a_damaged_segment_alone() {
     let bench = filled();
     flip(&bench.sim, 5, 66);
     bench.log.scrub(&Unthrottled).unwrap();
-    let cleanup = crate::CleanupPolicy { compact: true, delete: false };
-    bench.log.set_config(LogConfig { cleanup, ..config() });
-    let done = bench.log.compact(Offset::MAX, &CompactionConfig::default(), &Unthrottled).unwrap();
+    let cleanup = crate::CleanupPolicy {
+        compact: true,
+        delete: false,
+    };
+    bench.log.set_config(LogConfig {
+        cleanup,
+        ..config()
+    });
+    let done = bench
+        .log
+        .compact(Offset::MAX, &CompactionConfig::default(), &Unthrottled)
+        .unwrap();
     assert_eq!(done.map(|done| done.segments_before), Some(1));
     assert_eq!(readable(&bench.log), [4, 6, 7, 8, 9]);
     assert_eq!(bench.log.scrub(&Unthrottled).unwrap().new_damaged_ranges, 0);
@@ -415,7 +532,9 @@ fn concurrent_writes_are_not_taken_for_damage() {
     let bench = filled();
     std::thread::scope(|scope| {
         let scrubs = scope.spawn(|| {
-            (0..200).map(|_| bench.log.scrub(&Unthrottled).unwrap().new_damaged_ranges).sum::<u64>()
+            (0..200)
+                .map(|_| bench.log.scrub(&Unthrottled).unwrap().new_damaged_ranges)
+                .sum::<u64>()
         });
         for n in 0..300 {
             bench.append(&["x"]);
@@ -439,7 +558,10 @@ fn damage_is_not_served_once_it_is_reported() {
     let log = bench.log.clone();
     let looked = seen.clone();
     // Read while the list of damaged ranges is being written.
-    bench.sim.disk.stall_sync(1, Box::new(move |_| looked.set(readable(&log)).unwrap()));
+    bench
+        .sim
+        .disk
+        .stall_sync(1, Box::new(move |_| looked.set(readable(&log)).unwrap()));
     bench.log.scrub(&Unthrottled).unwrap();
     assert_eq!(seen.get(), Some(&without(5..6)));
 }
@@ -448,11 +570,17 @@ fn damage_is_not_served_once_it_is_reported() {
 fn checked(log: &Log, bytes_max: usize) -> Vec<u8> {
     let mut at = log.log_start();
     let mut found = Vec::new();
-    while let Ok(Some(slice)) =
-        log.try_read(at..log.log_end(), (bytes_max, true), crate::DiskWait::Allowed)
-    {
+    while let Ok(Some(slice)) = log.try_read(
+        at..log.log_end(),
+        (bytes_max, true),
+        crate::DiskWait::Allowed,
+    ) {
         if slice.is_empty() {
-            assert_eq!(at, log.log_end(), "a read returns nothing, and does not say why");
+            assert_eq!(
+                at,
+                log.log_end(),
+                "a read returns nothing, and does not say why"
+            );
             break;
         }
         found.extend(slice.load().unwrap());
@@ -474,14 +602,19 @@ fn no_flipped_bit_passes_a_checked_read_and_each_is_repaired() {
 
         for bytes_max in [1, usize::MAX] {
             let served = checked(&bench.log, bytes_max);
-            assert!(served == intact[..usize::try_from(record).unwrap() * 72], "{case}");
+            assert!(
+                served == intact[..usize::try_from(record).unwrap() * 72],
+                "{case}"
+            );
         }
 
         assert_eq!(bench.dir.scrub_suspect_segments(&Unthrottled), 1, "{case}");
         let damage = bench.log.damaged_ranges().remove(0);
         let range = usize::try_from(damage.start_offset.0).unwrap() * 72
             ..usize::try_from(damage.end_offset.0).unwrap() * 72;
-        let repaired = bench.log.repair(&mut RangeRepair::new(damage), &intact[range]);
+        let repaired = bench
+            .log
+            .repair(&mut RangeRepair::new(damage), &intact[range]);
         assert_eq!(repaired.unwrap(), RepairOutcome::Complete, "{case}");
 
         bench.sim.disk.crash(CrashLoss::Everything);
@@ -502,7 +635,13 @@ fn a_wrong_leader_epoch_is_found_in_the_only_batch_of_a_segment() {
     bench.append_times(3, "x");
     bench.log.sync().unwrap();
     flip(&bench.sim, 12, 15);
-    assert!(bench.log.read(Offset(12), Offset::MAX, 1).unwrap_err().is_damage());
+    assert!(
+        bench
+            .log
+            .read(Offset(12), Offset::MAX, 1)
+            .unwrap_err()
+            .is_damage()
+    );
     assert_eq!(bench.dir.scrub_suspect_segments(&Unthrottled), 1);
     assert_eq!(damaged(&bench.log), [(12, 13)]);
 }
@@ -514,7 +653,13 @@ fn a_wrong_list_of_epochs_neither_stops_reads_nor_ends_the_checks() {
     assert_eq!(readable(&bench.log), without(0..0));
 
     flip(&bench.sim, 2, 15);
-    assert!(bench.log.read(Offset(2), Offset::MAX, 1).unwrap_err().is_damage());
+    assert!(
+        bench
+            .log
+            .read(Offset(2), Offset::MAX, 1)
+            .unwrap_err()
+            .is_damage()
+    );
 }
 
 #[test]
@@ -524,7 +669,13 @@ fn a_damaged_header_makes_no_reader_skip_records() {
     bench.append(&["9"]);
     // The last offset delta falls from 8 to 0, which looks like a gap from compaction.
     assert!(bench.sim.disk.flip_bit(&path(0), 26, 3));
-    assert!(bench.log.read(Offset(4), Offset::MAX, 1).unwrap_err().is_damage());
+    assert!(
+        bench
+            .log
+            .read(Offset(4), Offset::MAX, 1)
+            .unwrap_err()
+            .is_damage()
+    );
 }
 
 #[test]
@@ -563,36 +714,59 @@ fn an_earlier_batch_of_the_same_size_repairs_nothing() {
     flip(&bench.sim, 5, 66);
     bench.log.scrub(&Unthrottled).unwrap();
     // As if compaction had removed offset 5 here, and the damaged batch were offset 6.
-    let damage = DamagedRange { end_offset: Offset(7), ..bench.log.damaged_ranges().remove(0) };
+    let damage = DamagedRange {
+        end_offset: Offset(7),
+        ..bench.log.damaged_ranges().remove(0)
+    };
     let mut quarantine = crate::quarantine::Quarantine::default();
     quarantine.add(&damage);
-    bench.log.quarantine.store(Some(std::sync::Arc::new(quarantine)));
-    let repaired = bench.log.repair(&mut RangeRepair::new(damage), &bench.copied(5, 0, &["5"]));
+    bench
+        .log
+        .quarantine
+        .store(Some(std::sync::Arc::new(quarantine)));
+    let repaired = bench
+        .log
+        .repair(&mut RangeRepair::new(damage), &bench.copied(5, 0, &["5"]));
     assert_eq!(repaired.unwrap(), RepairOutcome::Rejected);
 }
 
 #[test]
 fn damage_at_the_durable_end_spares_the_batches_after_a_gap() {
-    let cleanup = CleanupPolicy { delete: false, compact: true };
-    let config = || LogConfig { cleanup, ..config() };
+    let cleanup = CleanupPolicy {
+        delete: false,
+        compact: true,
+    };
+    let config = || LogConfig {
+        cleanup,
+        ..config()
+    };
     let bench = Bench::new(config());
     bench.copy(0, 0, &["0"]).unwrap();
     bench.dir.checkpoint().unwrap();
 
     // Three more batches reach the segment without the journal. Only the first one is marked as durable.
-    let later = [1, 5, 6].map(|base| bench.copied(base, 0, &[&base.to_string()])).concat();
+    let later = [1, 5, 6]
+        .map(|base| bench.copied(base, 0, &[&base.to_string()]))
+        .concat();
     let marks = CheckpointOffsets {
         log_start: Offset(0),
         recovery_point: Offset(1),
         durable_end: Offset(2),
     };
-    bench.log.journal.as_ref().unwrap().commit_offsets(marks).unwrap();
+    bench
+        .log
+        .journal
+        .as_ref()
+        .unwrap()
+        .commit_offsets(marks)
+        .unwrap();
     let sim = bench.sim.clone();
     drop(bench);
     sim.disk.crash(CrashLoss::Nothing);
     let disk = &*sim.disk as &dyn env::Disk;
     let file = disk.open(&path(0), OpenMode::Write).unwrap();
-    file.write_all_at(&[std::io::IoSlice::new(&later)], BATCH).unwrap();
+    file.write_all_at(&[std::io::IoSlice::new(&later)], BATCH)
+        .unwrap();
     file.sync_data().unwrap();
 
     flip(&sim, 1, 66);
@@ -617,7 +791,11 @@ fn a_lookup_by_time_skips_no_damaged_record() {
         flip(&bench.sim, 1, byte);
 
         let find = || bench.log.offset_for_time(times[1], Offset::MAX);
-        assert!(matches!(find(), Err(LogError::Damaged { .. })), "byte {byte}: {:?}", find());
+        assert!(
+            matches!(find(), Err(LogError::Damaged { .. })),
+            "byte {byte}: {:?}",
+            find()
+        );
         bench.dir.scrub_suspect_segments(&Unthrottled);
         assert_eq!(find().unwrap().unwrap().offset, Offset(1), "byte {byte}");
     }

@@ -19,7 +19,8 @@ fn open(sim: &Sim) -> Arc<LogDir> {
 }
 
 fn log(dir: &LogDir, partition: i32) -> Arc<Log> {
-    dir.open_log("t", partition, TOPIC, LogConfig::default()).unwrap()
+    dir.open_log("t", partition, TOPIC, LogConfig::default())
+        .unwrap()
 }
 
 fn append(sim: &Sim, log: &Log) {
@@ -29,8 +30,12 @@ fn append(sim: &Sim, log: &Log) {
 fn append_in(sim: &Sim, log: &Log, epoch: i32) {
     let mut batch = BatchBuilder::new(Codec::None);
     batch.push(Timestamp(sim.env().clock.wall_ms()), None, Some(b"v"), &[]);
-    log.append_as_leader(&batch.build().unwrap(), LeaderEpoch(epoch), AppendOrigin::Client)
-        .unwrap();
+    log.append_as_leader(
+        &batch.build().unwrap(),
+        LeaderEpoch(epoch),
+        AppendOrigin::Client,
+    )
+    .unwrap();
 }
 
 /// Creates `count` partitions with one record each, which is durable only in the journal.
@@ -84,7 +89,11 @@ fn the_locks_of_many_logs_are_taken_in_the_order_of_their_keys() {
 
     dir.close_least_recently_used((TOPIC, 0));
     let order = order.0.lock().clone();
-    assert!(order.len() > INDIVIDUAL_SYNCS_MAX, "{} were closed", order.len());
+    assert!(
+        order.len() > INDIVIDUAL_SYNCS_MAX,
+        "{} were closed",
+        order.len()
+    );
     assert!(order.is_sorted(), "{order:?}");
 }
 
@@ -115,16 +124,28 @@ fn an_idle_log_takes_appends_until_it_is_synced() {
 
             let ends = Vec::from_iter(dir.open_logs().iter().map(|log| log.log_end()));
             let Some(was_blocked) = *was_blocked.lock() else {
-                assert!(nth > 1 && ends.is_empty(), "{count} logs, {} syncs: {ends:?}", nth - 1);
+                assert!(
+                    nth > 1 && ends.is_empty(),
+                    "{count} logs, {} syncs: {ends:?}",
+                    nth - 1
+                );
                 break;
             };
-            assert!(!was_blocked, "sync {nth} of {count} logs would hold up an append");
+            assert!(
+                !was_blocked,
+                "sync {nth} of {count} logs would hold up an append"
+            );
             assert_eq!(ends, [Offset(2)], "only the log that was used stays open");
 
             dir.commit_journal().unwrap();
             drop(dir);
             sim.disk.crash(CrashLoss::Everything);
-            check_whole(&sim, 1, Offset(2), &format!("after an append in sync {nth}"));
+            check_whole(
+                &sim,
+                1,
+                Offset(2),
+                &format!("after an append in sync {nth}"),
+            );
         }
     }
 }
@@ -138,14 +159,25 @@ fn logs_can_be_opened_while_others_are_being_closed() {
     (0..count).for_each(|partition| append(&sim, &log(&dir, partition)));
     dir.commit_journal().unwrap();
     dir.close_idle_logs();
-    assert_eq!(dir.open_logs().len(), 2 * IDLE_CLOSE_BATCH_MIN + 10, "they were just used");
+    assert_eq!(
+        dir.open_logs().len(),
+        2 * IDLE_CLOSE_BATCH_MIN + 10,
+        "they were just used"
+    );
 
     // While the first batch is being closed, use a log of a later batch.
     let other = dir.clone();
-    sim.disk.stall_sync(1, Box::new(move |_| append(&Sim::new(1), &log(&other, count - 1))));
+    sim.disk.stall_sync(
+        1,
+        Box::new(move |_| append(&Sim::new(1), &log(&other, count - 1))),
+    );
     dir.close_idle_logs();
     let left = dir.open_logs();
-    assert_eq!(left.len(), 1, "the log that was used in the meantime stays open");
+    assert_eq!(
+        left.len(),
+        1,
+        "the log that was used in the meantime stays open"
+    );
     assert_eq!(left[0].log_end(), Offset(2));
     dir.close_idle_logs();
     assert_eq!(dir.open_logs().len(), 0);
@@ -182,7 +214,9 @@ const CLOSES: [(usize, Close); 4] = [
     (1, LogDir::close_idle_logs),
     (INDIVIDUAL_SYNCS_MAX + 1, LogDir::close_idle_logs),
     (1, |dir| dir.close_and_unload(dir.open_logs_with_keys())),
-    (INDIVIDUAL_SYNCS_MAX + 1, |dir| dir.close_and_unload(dir.open_logs_with_keys())),
+    (INDIVIDUAL_SYNCS_MAX + 1, |dir| {
+        dir.close_and_unload(dir.open_logs_with_keys())
+    }),
 ];
 
 /// The journal is also needed if a log could not be closed.
@@ -247,7 +281,10 @@ fn a_checkpoint_that_syncs_nothing_keeps_the_journal() {
 /// left.
 #[test]
 fn a_sync_without_free_descriptors_is_completed_by_the_next() {
-    let config = LogConfig { segment_bytes: 100, ..LogConfig::default() };
+    let config = LogConfig {
+        segment_bytes: 100,
+        ..LogConfig::default()
+    };
     let many = i32::try_from(INDIVIDUAL_SYNCS_MAX).unwrap() + 2;
     for (count, opened) in (0..25).map(|n| (1, n)).chain((0..25).map(|n| (many, n))) {
         let sim = Sim::new(1);
@@ -311,7 +348,11 @@ fn a_log_that_cannot_be_closed_stays_open() {
 fn closing_a_log_removes_the_files_of_deleted_segments() {
     let sim = Sim::new(1);
     let dir = open(&sim);
-    let config = LogConfig { segment_bytes: 100, retention_bytes: Some(1), ..LogConfig::default() };
+    let config = LogConfig {
+        segment_bytes: 100,
+        retention_bytes: Some(1),
+        ..LogConfig::default()
+    };
     let partitions = i32::try_from(INDIVIDUAL_SYNCS_MAX).unwrap() + 5;
     let logs: Vec<_> = (0..partitions)
         .map(|partition| dir.open_log("t", partition, TOPIC, config.clone()).unwrap())
@@ -324,9 +365,15 @@ fn closing_a_log_removes_the_files_of_deleted_segments() {
     }
 
     let left = || -> Vec<String> {
-        let files = |n: i32| sim.disk.read_dir(&Path::new(DATA).join(format!("t-{n}"))).unwrap();
+        let files = |n: i32| {
+            sim.disk
+                .read_dir(&Path::new(DATA).join(format!("t-{n}")))
+                .unwrap()
+        };
         let names = (0..partitions).flat_map(files).map(|entry| entry.name);
-        names.filter(|name| name.ends_with(crate::names::DELETED)).collect()
+        names
+            .filter(|name| name.ends_with(crate::names::DELETED))
+            .collect()
     };
     assert!(!left().is_empty(), "the files are removed after a delay");
 
@@ -350,23 +397,33 @@ fn a_catalogue_that_keeps_the_journal_overrides_its_older_marks() {
     append(&sim, &log);
     log.commit().unwrap();
     log.sync().unwrap();
-    dir.write_catalogue(dir.journal.begin_replay_point(), JournalEntries::Retain).unwrap();
+    dir.write_catalogue(dir.journal.begin_replay_point(), JournalEntries::Retain)
+        .unwrap();
 
     // Another truncation is newer than the catalogue.
     append(&sim, &log);
     log.sync().unwrap();
     let marks = |dir: &LogDir| dir.logs.lock().catalogue.get((TOPIC, 0)).unwrap().offsets;
     let restarted = |sim: &Sim| {
-        let copy = Sim { disk: Arc::new(sim.disk.duplicate()), ..Sim::new(2) };
+        let copy = Sim {
+            disk: Arc::new(sim.disk.duplicate()),
+            ..Sim::new(2)
+        };
         copy.disk.crash(CrashLoss::Nothing);
         open(&copy)
     };
     let known = marks(&restarted(&sim));
-    assert_eq!((known.recovery_point, known.durable_end), (Offset(2), Offset(3)));
+    assert_eq!(
+        (known.recovery_point, known.durable_end),
+        (Offset(2), Offset(3))
+    );
 
     log.truncate_to(Offset(1)).unwrap();
     let known = marks(&restarted(&sim));
-    assert_eq!((known.recovery_point, known.durable_end), (Offset(1), Offset(1)));
+    assert_eq!(
+        (known.recovery_point, known.durable_end),
+        (Offset(1), Offset(1))
+    );
 }
 
 /// A log that was closed before the failure is intact and can be opened for reading.
@@ -390,7 +447,10 @@ fn logs_closed_before_a_failure_can_still_be_read() {
             }
         }
     }
-    assert!(read > 0, "the log directory never failed between two closes");
+    assert!(
+        read > 0,
+        "the log directory never failed between two closes"
+    );
 }
 
 /// Describes the producers, epochs and timestamp lookups of a log.
@@ -398,33 +458,53 @@ fn describe(log: &Log) -> String {
     let producers = log.active_producers();
     let epochs = log.epochs.read().clone();
     let now = log.env.clock.wall_ms();
-    let time = |ago: i64| log.offset_for_time(Timestamp(now - ago * 1000), log.log_end()).unwrap();
+    let time = |ago: i64| {
+        log.offset_for_time(Timestamp(now - ago * 1000), log.log_end())
+            .unwrap()
+    };
     let times: Vec<_> = (0..12).map(time).collect();
-    let all = log.read(Offset(0), Offset::MAX, usize::MAX).unwrap().load().unwrap();
+    let all = log
+        .read(Offset(0), Offset::MAX, usize::MAX)
+        .unwrap()
+        .load()
+        .unwrap();
     format!("{producers:?} {epochs:?} {times:?} {}", all.len())
 }
 
 /// The next open scans the few batches of a small log, which is cheaper than writing three files.
 #[test]
 fn closing_a_small_log_writes_no_files() {
-    let config =
-        LogConfig { close_index_bytes: 1500, index_interval_bytes: 100, ..LogConfig::default() };
+    let config = LogConfig {
+        close_index_bytes: 1500,
+        index_interval_bytes: 100,
+        ..LogConfig::default()
+    };
     let open_log = |dir: &LogDir, n| dir.open_log("t", n, TOPIC, config.clone()).unwrap();
     for count in [1, i32::try_from(INDIVIDUAL_SYNCS_MAX).unwrap() + 1] {
         let sim = Sim::new(1);
         let names = || {
             let names = sim.disk.read_dir(&Path::new(DATA).join("t-0")).unwrap();
-            names.into_iter().map(|entry| entry.name).collect::<Vec<_>>()
+            names
+                .into_iter()
+                .map(|entry| entry.name)
+                .collect::<Vec<_>>()
         };
         let mut sequence = 0;
         let mut append_each = |dir: &LogDir| {
             for n in 0..count {
                 let builder = BatchBuilder::new(Codec::None);
                 let mut batch = builder.producer(ProducerId(7), ProducerEpoch(0), sequence);
-                batch.push(Timestamp(sim.env().clock.wall_ms()), None, Some(&[7; 200]), &[]);
+                batch.push(
+                    Timestamp(sim.env().clock.wall_ms()),
+                    None,
+                    Some(&[7; 200]),
+                    &[],
+                );
                 let batch = batch.build().unwrap();
                 let epoch = LeaderEpoch(sequence / 2);
-                open_log(dir, n).append_as_leader(&batch, epoch, AppendOrigin::Client).unwrap();
+                open_log(dir, n)
+                    .append_as_leader(&batch, epoch, AppendOrigin::Client)
+                    .unwrap();
             }
             sim.clock.advance(std::time::Duration::from_secs(1));
             sequence += 1;
@@ -442,15 +522,27 @@ fn closing_a_small_log_writes_no_files() {
             drop(dir);
             sim.disk.crash(CrashLoss::Everything);
             let names = names();
-            snapshots.extend(names.iter().filter(|name| name.ends_with(".snapshot")).cloned());
+            snapshots.extend(
+                names
+                    .iter()
+                    .filter(|name| name.ends_with(".snapshot"))
+                    .cloned(),
+            );
             assert_eq!(names.len() == 2, life < 5, "{life}: {names:?}");
 
             let dir = open(&sim);
             let log = open_log(&dir, 0);
-            assert_eq!((log.log_end(), describe(&log)), (Offset(appended), before), "{life}");
+            assert_eq!(
+                (log.log_end(), describe(&log)),
+                (Offset(appended), before),
+                "{life}"
+            );
             // Closing a log that was only read writes nothing new.
             dir.close().unwrap();
-            assert!(sim.disk.read_dir(&log.dir).unwrap().len() <= names.len(), "{life}");
+            assert!(
+                sim.disk.read_dir(&log.dir).unwrap().len() <= names.len(),
+                "{life}"
+            );
         }
         // A snapshot is written each time the log has grown enough.
         assert_eq!(snapshots.len(), 2, "{snapshots:?}");
@@ -474,7 +566,11 @@ fn a_stop_without_new_records_writes_nothing() {
             each(&dir, &|log| log.begin_epoch(LeaderEpoch(epoch)).unwrap());
             dir.close().unwrap();
             // The stop removes `.in-use`, and syncs the directory.
-            assert_eq!(sim.disk.change_count() - before, 2, "{count} logs, epoch {epoch}");
+            assert_eq!(
+                sim.disk.change_count() - before,
+                2,
+                "{count} logs, epoch {epoch}"
+            );
         }
 
         let dir = open(&sim);
@@ -487,7 +583,9 @@ fn a_stop_without_new_records_writes_nothing() {
         drop(dir);
         sim.disk.crash(CrashLoss::Everything);
         each(&open(&sim), &|log| {
-            let known: Vec<_> = (0..2).map(|offset| log.epoch_for_offset(Offset(offset))).collect();
+            let known: Vec<_> = (0..2)
+                .map(|offset| log.epoch_for_offset(Offset(offset)))
+                .collect();
             assert_eq!(known, [Some(LeaderEpoch(0)), Some(LeaderEpoch(3))]);
         });
     }
@@ -517,9 +615,11 @@ fn no_more_logs_are_opened_while_room_is_being_made() {
 
 #[test]
 fn a_crash_is_noticed_when_only_a_reopened_relaxed_log_has_changed() {
-    for (loss, rolls) in
-        [(CrashLoss::Everything, false), (CrashLoss::Nothing, false), (CrashLoss::Nothing, true)]
-    {
+    for (loss, rolls) in [
+        (CrashLoss::Everything, false),
+        (CrashLoss::Nothing, false),
+        (CrashLoss::Nothing, true),
+    ] {
         let keeps_record = matches!(loss, CrashLoss::Nothing);
         let (sim, dir) = journaled(2);
         dir.close().unwrap();
@@ -542,6 +642,9 @@ fn a_crash_is_noticed_when_only_a_reopened_relaxed_log_has_changed() {
             keeps_record,
             "the reopened log, with rolls: {rolls}"
         );
-        assert!(dir.closed_log_state(TOPIC, 1).is_some(), "the other log needs no recovery");
+        assert!(
+            dir.closed_log_state(TOPIC, 1).is_some(),
+            "the other log needs no recovery"
+        );
     }
 }

@@ -10,12 +10,23 @@ use crate::testing::{Bench, TOPIC};
 
 /// A partition with a sealed and an active segment. Each takes three truncation steps.
 fn bench() -> Bench {
-    let bench = Bench::new(LogConfig { segment_bytes: 200, ..LogConfig::default() });
+    let bench = Bench::new(LogConfig {
+        segment_bytes: 200,
+        ..LogConfig::default()
+    });
     bench.append_times(2, &"x".repeat(90));
     bench.log.sync().unwrap();
-    let sizes: Vec<u32> =
-        bench.log.segments.load().iter().map(|segment| segment.end().size).collect();
-    assert!(sizes.len() == 2 && sizes.iter().all(|size| (150..200).contains(size)), "{sizes:?}");
+    let sizes: Vec<u32> = bench
+        .log
+        .segments
+        .load()
+        .iter()
+        .map(|segment| segment.end().size)
+        .collect();
+    assert!(
+        sizes.len() == 2 && sizes.iter().all(|size| (150..200).contains(size)),
+        "{sizes:?}"
+    );
     bench
 }
 
@@ -28,22 +39,34 @@ fn delete(bench: Bench) -> (Sim, Arc<LogDir>) {
 
 fn doomed(sim: &Sim) -> Vec<PathBuf> {
     let entries = sim.disk.read_dir(Path::new("/data")).unwrap();
-    let doomed = entries.into_iter().filter(|entry| entry.name.ends_with(names::DELETED_DIR));
-    doomed.map(|entry| Path::new("/data").join(entry.name)).collect()
+    let doomed = entries
+        .into_iter()
+        .filter(|entry| entry.name.ends_with(names::DELETED_DIR));
+    doomed
+        .map(|entry| Path::new("/data").join(entry.name))
+        .collect()
 }
 
 #[test]
 fn files_of_a_deleted_partition_shrink_before_they_are_removed() {
     let (sim, dir) = delete(bench());
     assert!(!sim.disk.exists(Path::new("/data/t-0")));
-    assert_eq!(doomed(&sim).len(), 1, "the deletion itself removes no files");
+    assert_eq!(
+        doomed(&sim).len(),
+        1,
+        "the deletion itself removes no files"
+    );
     let before = sim.disk.change_count();
     dir.remove_deleted_files().unwrap();
     assert_eq!(doomed(&sim), [] as [&Path; 0]);
     // Three steps and the removal for each of two files, and the removal of the directory.
     assert_eq!(sim.disk.change_count() - before, 9);
     dir.remove_deleted_files().unwrap();
-    assert_eq!(sim.disk.change_count() - before, 9, "nothing is left to remove");
+    assert_eq!(
+        sim.disk.change_count() - before,
+        9,
+        "nothing is left to remove"
+    );
 }
 
 #[test]
@@ -63,8 +86,11 @@ fn files_of_a_partition_at_rest_shrink_too() {
 fn a_file_that_is_being_read_is_not_truncated() {
     for from in [0, 1] {
         let bench = bench();
-        let read =
-            bench.log.try_read(Offset(from)..Offset(from + 1), (1, true), crate::DiskWait::Allowed);
+        let read = bench.log.try_read(
+            Offset(from)..Offset(from + 1),
+            (1, true),
+            crate::DiskWait::Allowed,
+        );
         let slice = read.unwrap().unwrap();
         let whole = slice.load().unwrap();
         let (sim, dir) = delete(bench);
@@ -109,7 +135,11 @@ fn files_are_left_to_the_next_start_after_a_close_or_failure() {
         let before = sim.disk.change_count();
         dir.remove_deleted_files().unwrap();
         assert!(doomed(&sim).is_empty());
-        assert_eq!(sim.disk.change_count() - before, 9, "the files shrink first");
+        assert_eq!(
+            sim.disk.change_count() - before,
+            9,
+            "the files shrink first"
+        );
     }
 }
 
@@ -141,7 +171,10 @@ fn the_next_start_finishes_a_removal_that_a_crash_interrupted() {
         let dir = LogDir::open(&sim.env(), Path::new("/data"), 1).unwrap();
         dir.remove_deleted_files().unwrap();
         assert!(doomed(&sim).is_empty(), "stopped at {changes}");
-        assert!(!sim.disk.exists(Path::new("/data/t-0")), "stopped at {changes}");
+        assert!(
+            !sim.disk.exists(Path::new("/data/t-0")),
+            "stopped at {changes}"
+        );
     }
 }
 
@@ -162,12 +195,22 @@ fn a_second_removal_does_not_wait_for_the_first() {
 fn a_deleted_log_never_reads_the_files_of_a_new_topic_with_its_name() {
     let Bench { sim, dir, log } = bench();
     dir.delete_partitions("t", TOPIC, &[0]).unwrap();
-    let config = LogConfig { segment_bytes: 200, ..LogConfig::default() };
+    let config = LogConfig {
+        segment_bytes: 200,
+        ..LogConfig::default()
+    };
     let next = dir.open_log("t", 0, Uuid::from_u128(78), config).unwrap();
-    let next = Bench { sim, dir, log: next };
+    let next = Bench {
+        sim,
+        dir,
+        log: next,
+    };
     next.append_times(2, &"y".repeat(90));
 
-    let first = || log.read(Offset(0), Offset(1), 1).map(|slice| slice.load().unwrap());
+    let first = || {
+        log.read(Offset(0), Offset(1), 1)
+            .map(|slice| slice.load().unwrap())
+    };
     let text = String::from_utf8_lossy(&first().unwrap()).into_owned();
     assert!(text.contains("xxx") && !text.contains("yyy"), "{text:?}");
 

@@ -13,11 +13,17 @@ use crate::{AppendOrigin, JournalConfig, Log, LogConfig, LogDir, LogError};
 const PARTITIONS: [(&str, u128); 4] = [("journaled", 1), ("synced", 2), ("rests", 3), ("large", 4)];
 
 fn machine(disk: SimDisk) -> Sim {
-    Sim { disk: Arc::new(disk), ..Sim::new(7) }
+    Sim {
+        disk: Arc::new(disk),
+        ..Sim::new(7)
+    }
 }
 
 fn open(sim: &Sim) -> LogDir {
-    let journal = JournalConfig { file_bytes: 64 << 10, ..JournalConfig::default() };
+    let journal = JournalConfig {
+        file_bytes: 64 << 10,
+        ..JournalConfig::default()
+    };
     let dir = LogDir::open_with(&sim.env(), Path::new("/data"), 1, None, journal);
     let dir = dir.unwrap_or_else(|error| panic!("cannot start: {error}"));
     dir.set_reserve(Some(0));
@@ -25,7 +31,10 @@ fn open(sim: &Sim) -> LogDir {
 }
 
 fn open_log(dir: &LogDir, topic: &str) -> Result<Arc<Log>, LogError> {
-    let (_, id) = PARTITIONS.into_iter().find(|(name, _)| *name == topic).unwrap();
+    let (_, id) = PARTITIONS
+        .into_iter()
+        .find(|(name, _)| *name == topic)
+        .unwrap();
     dir.open_log(topic, 0, Uuid::from_u128(id), LogConfig::default())
 }
 
@@ -33,7 +42,8 @@ fn append(log: &Log, value: &[u8]) {
     let mut batch = BatchBuilder::new(Codec::None);
     batch.push(Timestamp(1), None, Some(value), &[]);
     let batch = batch.build().unwrap();
-    log.append_as_leader(&batch, LeaderEpoch(0), AppendOrigin::Client).unwrap();
+    log.append_as_leader(&batch, LeaderEpoch(0), AppendOrigin::Client)
+        .unwrap();
     log.commit().unwrap();
 }
 
@@ -67,7 +77,10 @@ fn check_all(dir: &LogDir, more: i64, story: &str) {
         assert_eq!(log.log_end(), Offset(3 + more), "{story}: {topic}");
         let slice = log.read(Offset(0), Offset::MAX, usize::MAX).unwrap();
         let bytes = slice.load().unwrap();
-        assert_eq!(records::batches(&bytes).count(), usize::try_from(3 + more).unwrap());
+        assert_eq!(
+            records::batches(&bytes).count(),
+            usize::try_from(3 + more).unwrap()
+        );
         assert!(log.damaged_ranges().is_empty(), "{story}: {topic}");
     }
 }
@@ -95,7 +108,11 @@ fn fill_at_each_change(loss: CrashLoss) {
             }
         }
         let _ = dir.checkpoint();
-        assert!(dir.fatal_error().is_none(), "{story}: {:?}", dir.fatal_error());
+        assert!(
+            dir.fatal_error().is_none(),
+            "{story}: {:?}",
+            dir.fatal_error()
+        );
 
         // Kill the process on the full disk, and start it again with free space.
         let again = machine(sim.disk.duplicate());
@@ -106,7 +123,9 @@ fn fill_at_each_change(loss: CrashLoss) {
         sim.disk.remove_space_limit();
         dir.measure_space();
         check_all(&dir, 0, &story);
-        PARTITIONS.iter().for_each(|(topic, _)| append(&open_log(&dir, topic).unwrap(), b"more"));
+        PARTITIONS
+            .iter()
+            .for_each(|(topic, _)| append(&open_log(&dir, topic).unwrap(), b"more"));
         dir.checkpoint().unwrap();
         drop(dir);
         sim.disk.crash(CrashLoss::Everything);
@@ -145,7 +164,10 @@ fn deletion_works_if_the_disk_was_full_before_the_start() {
         drop(dir);
         sim.disk.crash(CrashLoss::Everything);
         let dir = open(&sim);
-        assert!(dir.is_unused("large", Uuid::from_u128(4), 0), "it is gone for good");
+        assert!(
+            dir.is_unused("large", Uuid::from_u128(4), 0),
+            "it is gone for good"
+        );
         assert_eq!(open_log(&dir, "journaled").unwrap().log_end(), Offset(4));
     }
 }

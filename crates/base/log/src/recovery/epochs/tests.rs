@@ -28,7 +28,11 @@ fn start(sim: Sim) -> Bench {
     };
     let dir = LogDir::open_with(&sim.env(), Path::new("/data"), 1, None, journal).unwrap();
     let log = dir.open_log("t", 0, TOPIC, LogConfig::default()).unwrap();
-    Bench { sim, dir: Arc::new(dir), log }
+    Bench {
+        sim,
+        dir: Arc::new(dir),
+        log,
+    }
 }
 
 fn stop(bench: Bench) -> Sim {
@@ -50,7 +54,10 @@ fn append(bench: &Bench, epoch: i32) {
 
 fn append_value(bench: &Bench, epoch: i32, value: &str) {
     let batch = bench.builder(&[value]).build().unwrap();
-    bench.log.append_as_leader(&batch, LeaderEpoch(epoch), AppendOrigin::Client).unwrap();
+    bench
+        .log
+        .append_as_leader(&batch, LeaderEpoch(epoch), AppendOrigin::Client)
+        .unwrap();
     bench.log.commit().unwrap();
 }
 
@@ -61,7 +68,11 @@ fn append_large(bench: &Bench, epoch: i32) {
 
 fn check(bench: &Bench, expected: &[(i32, i64)], story: &str) {
     let known = bench.log.epochs.read().clone();
-    let known: Vec<_> = known.entries().iter().map(|(epoch, start)| (epoch.0, start.0)).collect();
+    let known: Vec<_> = known
+        .entries()
+        .iter()
+        .map(|(epoch, start)| (epoch.0, start.0))
+        .collect();
     assert_eq!(known, expected, "{story}");
 }
 
@@ -82,9 +93,12 @@ fn file_epochs(sim: &Sim, epochs: &[(i32, i64)]) {
     let mut catalogue = Catalogue::decode(&disk.read(path, 1 << 20).unwrap()).unwrap();
     catalogue.entry((TOPIC, 0), "t").epochs = None;
     disk.replace(path, &catalogue.encode()).unwrap();
-    let epochs = epochs.iter().map(|(epoch, start)| (LeaderEpoch(*epoch), Offset(*start)));
+    let epochs = epochs
+        .iter()
+        .map(|(epoch, start)| (LeaderEpoch(*epoch), Offset(*start)));
     let epochs = LeaderEpochCache::from_stored(&epochs.collect::<Vec<_>>()).unwrap();
-    disk.replace(Path::new(FILE), epochs.encode().as_bytes()).unwrap();
+    disk.replace(Path::new(FILE), epochs.encode().as_bytes())
+        .unwrap();
 }
 
 #[test]
@@ -129,7 +143,11 @@ fn epochs_that_are_newer_than_the_catalogue_are_read_from_the_batches() {
         bench.log.advance_log_start(Offset(1)).unwrap();
         append(&bench, synced);
         let bench = start(crash(bench));
-        check(&bench, &[(1, 1), (2, 2), (3, 4)], &format!("{listed} in the catalogue"));
+        check(
+            &bench,
+            &[(1, 1), (2, 2), (3, 4)],
+            &format!("{listed} in the catalogue"),
+        );
     }
 }
 
@@ -194,7 +212,11 @@ fn truncated_epochs_do_not_come_back() {
                 let bench = start(end(bench));
                 let mut expected = each(0..MANY - 2);
                 expected.push((MANY - 1, at));
-                check(&bench, &expected, &format!("filed: {is_filed}, round {round}"));
+                check(
+                    &bench,
+                    &expected,
+                    &format!("filed: {is_filed}, round {round}"),
+                );
                 sim = end(bench);
             }
         }
@@ -211,6 +233,9 @@ fn the_list_in_the_catalogue_stays_valid_after_a_truncation() {
     bench.log.truncate_to(Offset(6)).unwrap();
     let sim = crash(bench);
     // Damage a batch header, so that its epoch can only come from the list.
-    assert!(sim.disk.flip_bit(Path::new("/data/t-0/00000000000000000000.log"), 12, 5));
+    assert!(
+        sim.disk
+            .flip_bit(Path::new("/data/t-0/00000000000000000000.log"), 12, 5)
+    );
     check(&start(sim), &each(0..6), "after a crash");
 }

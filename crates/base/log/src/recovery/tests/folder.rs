@@ -42,7 +42,10 @@ pub fn open(dir: &LogDir, topic: &str) -> Result<Arc<Log>, crate::LogError> {
         index_interval_bytes: 160,
         checkpoint_index_bytes: 0,
         retention_ms: None,
-        cleanup: CleanupPolicy { delete: !compact, compact },
+        cleanup: CleanupPolicy {
+            delete: !compact,
+            compact,
+        },
         min_cleanable_dirty_ratio: 0.0,
         delete_retention_ms: 0,
         file_delete_delay_ms: 0,
@@ -57,10 +60,19 @@ pub fn write(log: &Log, producer: Option<i64>, key: &str, value: Option<&str>) {
     let at = log.log_end().0;
     let mut builder = BatchBuilder::new(Codec::None);
     if let Some(producer) = producer.map(ProducerId) {
-        let known = log.active_producers().into_iter().find(|it| it.producer_id == producer);
-        let sequence = known.and_then(|it| it.last_sequence).map_or(0, |last| last + 1);
+        let known = log
+            .active_producers()
+            .into_iter()
+            .find(|it| it.producer_id == producer);
+        let sequence = known
+            .and_then(|it| it.last_sequence)
+            .map_or(0, |last| last + 1);
         builder = builder.producer(producer, ProducerEpoch(0), sequence);
-        builder = if producer.0 >= 10 { builder.transactional() } else { builder };
+        builder = if producer.0 >= 10 {
+            builder.transactional()
+        } else {
+            builder
+        };
     }
 
     let time = Timestamp(BEGIN + at * 100 + if at % 7 == 3 { 450 } else { 0 });
@@ -76,11 +88,15 @@ fn epoch(log: &Log) -> LeaderEpoch {
 fn end(log: &Log, producer: i64, committed: bool) {
     let producer_id = ProducerId(producer);
     let epoch = ProducerEpoch(0);
-    let end = records::EndTxnMarker { committed, coordinator_epoch: 1 };
+    let end = records::EndTxnMarker {
+        committed,
+        coordinator_epoch: 1,
+    };
     // A marker with the time of the clock would make every segment young.
     let time = Timestamp(BEGIN + log.log_end().0 * 100);
     let batch = BatchBuilder::end_txn(end, producer_id, epoch, time).unwrap();
-    log.append_as_leader(&batch, self::epoch(log), crate::AppendOrigin::Coordinator).unwrap();
+    log.append_as_leader(&batch, self::epoch(log), crate::AppendOrigin::Coordinator)
+        .unwrap();
     log.commit().unwrap();
 }
 
@@ -105,7 +121,10 @@ pub fn written(how: End) -> Sim {
     let sim = Sim::new(1);
     let env = sim.env();
     // The files of the journal are reused many times.
-    let journal = JournalConfig { file_bytes: 32 << 10, ..JournalConfig::default() };
+    let journal = JournalConfig {
+        file_bytes: 32 << 10,
+        ..JournalConfig::default()
+    };
     let dir = LogDir::open_with(&env, Path::new(DATA), 1, None, journal).unwrap();
     let [events, table, damaged, older] = TOPICS.map(|topic| open(&dir, topic).unwrap());
 
@@ -134,15 +153,27 @@ pub fn written(how: End) -> Sim {
     (0..4).for_each(|key| write(&table, None, &format!("key{key}"), Some("v")));
     end(&table, 10, false);
     (0..9).for_each(|key| write(&table, None, &format!("more{key}"), Some("v")));
-    sim.clock.advance(Duration::from_millis(table.config().producer_id_expiration_ms));
+    sim.clock.advance(Duration::from_millis(
+        table.config().producer_id_expiration_ms,
+    ));
     table.expire_producers();
     (0..2).for_each(|_| compact(&sim, &Cleaner::open(&env, &dir), &table));
-    let snapshot =
-        env.disk.read(&table.segments.load()[1].path_with_extension(names::SNAPSHOT), u64::MAX);
-    assert!(
-        ProducerStates::decode(&snapshot.unwrap(), 0).unwrap().first_open_transaction().is_some()
+    let snapshot = env.disk.read(
+        &table.segments.load()[1].path_with_extension(names::SNAPSHOT),
+        u64::MAX,
     );
-    assert_eq!(table.aborted_transactions(Offset::ZERO, table.log_end()).unwrap(), []);
+    assert!(
+        ProducerStates::decode(&snapshot.unwrap(), 0)
+            .unwrap()
+            .first_open_transaction()
+            .is_some()
+    );
+    assert_eq!(
+        table
+            .aborted_transactions(Offset::ZERO, table.log_end())
+            .unwrap(),
+        []
+    );
     dir.checkpoint().unwrap();
     for key in 0..9 {
         write(&table, None, &format!("more{key}"), None);
@@ -152,8 +183,16 @@ pub fn written(how: End) -> Sim {
     (0..14).for_each(|_| write(&older, None, "a", Some("v")));
     dir.checkpoint().unwrap();
     // Otherwise a replay of the whole journal would repair the batch.
-    damaged.journal.as_ref().unwrap().forget_segments_below(damaged.log_end()).unwrap();
-    assert!(sim.disk.flip_bit(&damaged.segments.load()[0].path(), 135, 1));
+    damaged
+        .journal
+        .as_ref()
+        .unwrap()
+        .forget_segments_below(damaged.log_end())
+        .unwrap();
+    assert!(
+        sim.disk
+            .flip_bit(&damaged.segments.load()[0].path(), 135, 1)
+    );
     assert_eq!(damaged.scrub(&Unthrottled).unwrap().new_damaged_ranges, 1);
     dir.save_high_watermarks(|saved| saved.offsets.extend([((id("events"), 0), HIGH_WATERMARK)]))
         .unwrap();
@@ -173,6 +212,10 @@ pub fn written(how: End) -> Sim {
     let mut catalogue = Catalogue::decode(&disk.read(&path, u64::MAX).unwrap()).unwrap();
     catalogue.entry((id("older"), 0), "older").epochs = None;
     disk.replace(&path, &catalogue.encode()).unwrap();
-    disk.replace(&Path::new(DATA).join("older-0").join(names::EPOCHS), epochs.as_bytes()).unwrap();
+    disk.replace(
+        &Path::new(DATA).join("older-0").join(names::EPOCHS),
+        epochs.as_bytes(),
+    )
+    .unwrap();
     sim
 }

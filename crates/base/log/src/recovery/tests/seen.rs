@@ -18,12 +18,25 @@ pub fn all(sim: &Sim) -> Vec<String> {
     let mut lines = Vec::new();
     let mut see = |what: &str, seen: &dyn std::fmt::Debug| lines.push(format!("{what}: {seen:?}"));
     let saved = dir.saved_high_watermark(folder::id("events"), 0);
-    see("the high watermark is right or unknown", &[Offset::ZERO, HIGH_WATERMARK].contains(&saved));
+    see(
+        "the high watermark is right or unknown",
+        &[Offset::ZERO, HIGH_WATERMARK].contains(&saved),
+    );
     let logs = TOPICS.map(|topic| folder::open(&dir, topic));
-    see("opened", &logs.each_ref().map(|log| log.as_ref().map(|it| it.log_start()..it.log_end())));
-    let [Ok(events), Ok(table), Ok(damaged), Ok(older)] = logs else { return lines };
+    see(
+        "opened",
+        &logs
+            .each_ref()
+            .map(|log| log.as_ref().map(|it| it.log_start()..it.log_end())),
+    );
+    let [Ok(events), Ok(table), Ok(damaged), Ok(older)] = logs else {
+        return lines;
+    };
 
-    let damages = damaged.damaged_ranges().into_iter().map(|it| it.start_offset..it.end_offset);
+    let damages = damaged
+        .damaged_ranges()
+        .into_iter()
+        .map(|it| it.start_offset..it.end_offset);
     see("quarantined", &damages.collect::<Vec<_>>());
     for log in [&events, &older] {
         see("epochs", &log.epochs.read().entries());
@@ -43,8 +56,10 @@ pub fn all(sim: &Sim) -> Vec<String> {
     see("open in the table", &table.first_open_transaction());
     folder::compact(sim, &Cleaner::open(&env, &dir), &table);
     let values = committed(&table).map(|records| {
-        let mut last: BTreeMap<_, _> =
-            records.into_iter().map(|(_, key, has)| (key, has)).collect();
+        let mut last: BTreeMap<_, _> = records
+            .into_iter()
+            .map(|(_, key, has)| (key, has))
+            .collect();
         last.retain(|_, has_value| *has_value);
         last
     });
@@ -89,7 +104,10 @@ fn times(log: &Log) -> impl Iterator<Item = i64> {
 
 fn by_time(log: &Log) -> Seen<Vec<Option<i64>>> {
     let found = times(log).map(|time| log.offset_for_time(Timestamp(time), Offset::MAX));
-    found.chain([log.max_timestamp(Offset::MAX)]).map(|it| Ok(it?.map(|it| it.offset.0))).collect()
+    found
+        .chain([log.max_timestamp(Offset::MAX)])
+        .map(|it| Ok(it?.map(|it| it.offset.0)))
+        .collect()
 }
 
 fn by_key(log: &Log) -> Seen<BTreeSet<i64>> {
@@ -98,7 +116,11 @@ fn by_key(log: &Log) -> Seen<BTreeSet<i64>> {
     for range in log.look_up_key(b"a", &all, 0..=i64::MAX, Direction::Forward) {
         let bytes = log.read(range.start, range.end, usize::MAX)?.load()?;
         let records = batches(&bytes).filter_map(|batch| record(&batch.ok()?));
-        found.extend(records.filter(|(_, key, _)| key == "a").map(|(offset, ..)| offset));
+        found.extend(
+            records
+                .filter(|(_, key, _)| key == "a")
+                .map(|(offset, ..)| offset),
+        );
     }
     Ok(found)
 }
@@ -120,8 +142,9 @@ fn expired(sim: &Sim, log: &Log) -> Seen<Vec<i64>> {
 /// The offsets that the last batches of the idempotent producers get when they are sent again.
 fn repeated(log: &Log) -> Seen<Vec<(i64, bool)>> {
     let bytes = log.read(Offset(24), Offset::MAX, usize::MAX)?.load()?;
-    let idempotent =
-        batches(&bytes).flatten().filter(|it| it.header.producer_id.is_some_and(|id| id.0 < 10));
+    let idempotent = batches(&bytes)
+        .flatten()
+        .filter(|it| it.header.producer_id.is_some_and(|id| id.0 < 10));
     let again = |batch: Batch<'_>| {
         let sent = [&[0; 8], &batch.bytes[8..]].concat();
         let info = produce(log, &sent, log.latest_epoch().unwrap_or_default())?;

@@ -27,13 +27,24 @@ fn a_transaction_holds_readers_back_until_its_marker_is_committed() {
 
     assert_eq!(ongoing.first_open(), Some(Offset(5)));
     ongoing.advance_high_watermark(Offset(7));
-    assert_eq!(ongoing.first_unstable(), Some(Offset(3)), "the marker is not committed");
+    assert_eq!(
+        ongoing.first_unstable(),
+        Some(Offset(3)),
+        "the marker is not committed"
+    );
 
     ongoing.advance_high_watermark(Offset(8));
     assert_eq!(ongoing.first_unstable(), Some(Offset(5)));
     let aborted = ongoing.apply(ended(5, 9)).unwrap();
-    assert_eq!(aborted.last_stable_offset, Offset(8), "another transaction is open");
-    assert_eq!(ongoing.apply(ended(8, 10)).unwrap().last_stable_offset, Offset(11));
+    assert_eq!(
+        aborted.last_stable_offset,
+        Offset(8),
+        "another transaction is open"
+    );
+    assert_eq!(
+        ongoing.apply(ended(8, 10)).unwrap().last_stable_offset,
+        Offset(11)
+    );
 
     ongoing.advance_high_watermark(Offset(11));
     assert_eq!(ongoing.first_unstable(), None);
@@ -76,8 +87,15 @@ fn an_open_transaction_of_a_kafka_client_is_not_the_brokers() {
         is_aborted: true,
     };
     ongoing.apply(TransactionChange::Ended(end));
-    assert_eq!(ongoing.first_internal(), Some(Offset(5)), "the marker is not committed");
+    assert_eq!(
+        ongoing.first_internal(),
+        Some(Offset(5)),
+        "the marker is not committed"
+    );
 
     ongoing.advance_high_watermark(Offset(7));
-    assert_eq!((ongoing.first_internal(), ongoing.first_unstable()), (None, Some(Offset(3))));
+    assert_eq!(
+        (ongoing.first_internal(), ongoing.first_unstable()),
+        (None, Some(Offset(3)))
+    );
 }

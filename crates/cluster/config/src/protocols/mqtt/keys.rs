@@ -40,9 +40,13 @@ mod tests {
     #[test]
     fn the_longest_prefix_wins_however_it_is_written() {
         let config = read("a=one, a/b/# = two,c/=three").unwrap().mqtt;
-        for (name, topic) in
-            [("a/x", "one"), ("a/b/", "two"), ("a/b", "one"), ("a", "mqtt"), ("c/#", "three")]
-        {
+        for (name, topic) in [
+            ("a/x", "one"),
+            ("a/b/", "two"),
+            ("a/b", "one"),
+            ("a", "mqtt"),
+            ("c/#", "three"),
+        ] {
             assert_eq!(&*config.rule_for(name).topic, topic, "{name}");
         }
     }
@@ -50,16 +54,29 @@ mod tests {
     #[test]
     fn rules_with_another_separator_do_not_become_one() {
         for separator in [";", " ", " ; ", "|", "，", "；", "、"] {
-            assert!(read(&format!("a/=one{separator}b/=two")).is_none(), "{separator}");
+            assert!(
+                read(&format!("a/=one{separator}b/=two")).is_none(),
+                "{separator}"
+            );
         }
-        assert_eq!(&*read("site=a/=one").unwrap().mqtt.rule_for("site=a/x").topic, "one");
+        assert_eq!(
+            &*read("site=a/=one").unwrap().mqtt.rule_for("site=a/x").topic,
+            "one"
+        );
     }
 
     #[test]
     fn ambiguous_rules_and_internal_topics_are_refused() {
-        for rules in
-            ["a", "=t", "a/+/=t", "a=__mqtt_state", "a=b c", "a=t,b=t", "a=t,a/=u", "a=mqtt"]
-        {
+        for rules in [
+            "a",
+            "=t",
+            "a/+/=t",
+            "a=__mqtt_state",
+            "a=b c",
+            "a=t,b=t",
+            "a=t,a/=u",
+            "a=mqtt",
+        ] {
             assert!(read(rules).is_none(), "{rules}");
         }
     }

@@ -23,18 +23,26 @@ pub(super) fn balance(
     // Compute each holder's quota. Starting from the loads of their other work, the holder with the lowest load takes the next
     // item. In a tie, a holder that can keep an item that it already owns wins.
     let owned = |holder_index: usize| {
-        items_by_owner.get(&holders[holder_index]).map_or(&[][..], Vec::as_slice)
+        items_by_owner
+            .get(&holders[holder_index])
+            .map_or(&[][..], Vec::as_slice)
     };
     let mut quotas = vec![0; holders.len()];
     let mut lightest = BinaryHeap::with_capacity(holders.len());
     for (holder_index, &holder) in holders.iter().enumerate() {
         loads[holder] -= owned(holder_index).len();
-        lightest.push(Reverse((loads[holder], owned(holder_index).is_empty(), holder_index)));
+        lightest.push(Reverse((
+            loads[holder],
+            owned(holder_index).is_empty(),
+            holder_index,
+        )));
     }
 
     let mut receivers = Vec::new();
     for _ in 0..owners.len() {
-        let Some(Reverse((load, needs_new_item, holder_index))) = lightest.pop() else { break };
+        let Some(Reverse((load, needs_new_item, holder_index))) = lightest.pop() else {
+            break;
+        };
         receivers.extend(needs_new_item.then_some(holders[holder_index]));
         quotas[holder_index] += 1;
         loads[holders[holder_index]] = load + 1;
@@ -53,6 +61,8 @@ pub(super) fn balance(
     }
 
     let unowned = owners.iter_mut().filter(|owner| owner.is_none());
-    unowned.zip(&receivers).for_each(|(owner, &receiver)| *owner = Some(receiver));
+    unowned
+        .zip(&receivers)
+        .for_each(|(owner, &receiver)| *owner = Some(receiver));
     !receivers.is_empty()
 }

@@ -14,7 +14,10 @@ pub(crate) struct TopicPool {
 
 impl TopicPool {
     pub(super) fn units(&self) -> Vec<AssignmentUnit> {
-        self.sources.iter().flat_map(|(source, count)| source.clone().units(0..*count)).collect()
+        self.sources
+            .iter()
+            .flat_map(|(source, count)| source.clone().units(0..*count))
+            .collect()
     }
 
     /// For each unit, a subscriber that had it before.
@@ -23,7 +26,10 @@ impl TopicPool {
         units: &[AssignmentUnit],
         previous: &PreviousTargets<'_>,
     ) -> Vec<Option<usize>> {
-        units.iter().map(|unit| self.previous_holders(unit, previous).next()).collect()
+        units
+            .iter()
+            .map(|unit| self.previous_holders(unit, previous).next())
+            .collect()
     }
 
     /// The indexes of this pool's subscribers that had `unit` (a partition or task) in their previous target assignment.

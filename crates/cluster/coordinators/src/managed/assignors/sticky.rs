@@ -45,9 +45,15 @@ pub(in crate::managed) fn assign_sticky(
     };
 
     for (member_index, member) in members.iter().enumerate() {
-        plan.members_by_process.entry(&member.profile.process.id).or_default().push(member_index);
+        plan.members_by_process
+            .entry(&member.profile.process.id)
+            .or_default()
+            .push(member_index);
         for (task, offset) in &member.task_offsets {
-            plan.reported_state.entry(task).or_default().insert((Reverse(*offset), member_index));
+            plan.reported_state
+                .entry(task)
+                .or_default()
+                .insert((Reverse(*offset), member_index));
         }
     }
 
@@ -65,15 +71,22 @@ impl<'a> StickyAssignment<'a> {
     /// The indexes of the members that have local state of a task, the best candidate first: those that had it as a standby, its previous owner, and then those that report changelog offsets for it.
     fn members_with_state(&self, task: &AssignmentUnit) -> Vec<usize> {
         let roles = [task.in_role(UnitSource::Standby), Some(task.clone())];
-        let previous_holders =
-            roles.iter().flatten().filter_map(|unit| self.previous.get(unit)).flatten();
+        let previous_holders = roles
+            .iter()
+            .flatten()
+            .filter_map(|unit| self.previous.get(unit))
+            .flatten();
         let reported = self
             .reported_state
             .get(task)
             .into_iter()
             .flatten()
             .map(|(_, member_index)| member_index);
-        previous_holders.chain(reported).copied().take(limits::TASK_CANDIDATES_MAX).collect()
+        previous_holders
+            .chain(reported)
+            .copied()
+            .take(limits::TASK_CANDIDATES_MAX)
+            .collect()
     }
 
     /// Assigns the active tasks of `subtopologies`, each given with its number of tasks. A task stays with its previous owner unless that member is overloaded, and otherwise prefers a member or process that has its state. Returns each task with its owner's index.
@@ -99,8 +112,9 @@ impl<'a> StickyAssignment<'a> {
             let same_process = with_state
                 .iter()
                 .flat_map(|&member_index| &self.members_by_process[self.process_id(member_index)]);
-            let mut candidates =
-                with_state.iter().chain(same_process.take(limits::TASK_CANDIDATES_MAX));
+            let mut candidates = with_state
+                .iter()
+                .chain(same_process.take(limits::TASK_CANDIDATES_MAX));
             if let Some(&member_index) =
                 candidates.find(|&&member_index| self.loads[member_index] < quota)
             {
@@ -112,13 +126,21 @@ impl<'a> StickyAssignment<'a> {
         }
 
         // Order the members by their thread number within their process, so that a few tasks do not all end up in one process.
-        let threads =
-            self.members_by_process.values().flat_map(|slots| slots.iter().copied().enumerate());
-        let order: Vec<usize> =
-            BTreeSet::from_iter(threads).into_iter().map(|(_, index)| index).collect();
+        let threads = self
+            .members_by_process
+            .values()
+            .flat_map(|slots| slots.iter().copied().enumerate());
+        let order: Vec<usize> = BTreeSet::from_iter(threads)
+            .into_iter()
+            .map(|(_, index)| index)
+            .collect();
         balance(&order, &mut owners, &mut self.loads);
         add_to_targets(&mut self.targets, &tasks, &owners);
-        tasks.into_iter().zip(owners).filter_map(|(task, owner)| Some((task, owner?))).collect()
+        tasks
+            .into_iter()
+            .zip(owners)
+            .filter_map(|(task, owner)| Some((task, owner?)))
+            .collect()
     }
 
     /// The highest fair load once `added_tasks` more are placed.
@@ -132,7 +154,9 @@ impl<'a> StickyAssignment<'a> {
         mut tasks: Vec<(AssignmentUnit, usize)>,
         config: &ManagedGroupConfig,
     ) {
-        let copies = config.standby_replicas.min(self.members_by_process.len().saturating_sub(1));
+        let copies = config
+            .standby_replicas
+            .min(self.members_by_process.len().saturating_sub(1));
         let quota = self.fair_load_max(tasks.len() * copies);
         // The members (threads) of each process by load, and the least loaded member of each process.
         let by_load = |member_indexes: &[usize]| {
@@ -153,7 +177,9 @@ impl<'a> StickyAssignment<'a> {
 
         // Place first the copies that can stay where their state is, before other copies fill those members.
         tasks.sort_by_cached_key(|(task, owner)| {
-            self.members_with_state(task).iter().all(|index| index == owner)
+            self.members_with_state(task)
+                .iter()
+                .all(|index| index == owner)
         });
         for (task, owner) in tasks {
             let mut holders = vec![owner];

@@ -25,8 +25,14 @@ fn run(
 }
 
 fn pool(slots: impl IntoIterator<Item = usize>, topics: &[(u8, i32)]) -> TopicPool {
-    let sources = topics.iter().map(|&(id, count)| (UnitSource::Topic([id; 16]), count)).collect();
-    TopicPool { member_indexes: slots.into_iter().collect(), sources }
+    let sources = topics
+        .iter()
+        .map(|&(id, count)| (UnitSource::Topic([id; 16]), count))
+        .collect();
+    TopicPool {
+        member_indexes: slots.into_iter().collect(),
+        sources,
+    }
 }
 
 fn spread(sizes: impl Iterator<Item = usize> + Clone) -> usize {
@@ -37,8 +43,9 @@ fn spread(sizes: impl Iterator<Item = usize> + Clone) -> usize {
 fn uniform_moves_only_the_share_of_the_member_that_joins_or_leaves() {
     let mut before: Vec<AssignmentUnits> = Vec::new();
     for count in (1..40).chain((1..39).rev()) {
-        let after =
-            run(&before, count, |all| assign_uniform(all, &[pool(0..count, &[(1, 20), (2, 11)])]));
+        let after = run(&before, count, |all| {
+            assign_uniform(all, &[pool(0..count, &[(1, 20), (2, 11)])])
+        });
         assert!(spread(after.iter().map(AssignmentUnits::len)) <= 1);
         assert_eq!(after.iter().flatten().count(), 31);
 
@@ -59,7 +66,9 @@ fn uniform_evens_out_unequal_subscriptions() {
     let targets = run(&[], 3, |all| assign_uniform(all, &pools));
     // Balancing each topic by itself would give 15, 30 and 15.
     assert!(
-        targets.windows(2).all(|pair| spread(pair.iter().map(AssignmentUnits::len)) <= 1),
+        targets
+            .windows(2)
+            .all(|pair| spread(pair.iter().map(AssignmentUnits::len)) <= 1),
         "{targets:?}"
     );
 }
@@ -75,9 +84,14 @@ fn range_keeps_equal_partition_numbers_together() {
 fn simple_leaves_no_member_and_no_partition_idle() {
     let mut before: Vec<AssignmentUnits> = Vec::new();
     for count in (1..20).chain((1..19).rev()) {
-        let after = run(&before, count, |all| assign_simple(all, &[pool(0..count, &[(1, 5)])]));
+        let after = run(&before, count, |all| {
+            assign_simple(all, &[pool(0..count, &[(1, 5)])])
+        });
         let readers = (0..5).map(|p| after.iter().flatten().filter(|u| u.partition == p).count());
-        assert!(readers.clone().min() > Some(0) && spread(readers) <= 1, "{after:?}");
+        assert!(
+            readers.clone().min() > Some(0) && spread(readers) <= 1,
+            "{after:?}"
+        );
         assert!(after.iter().all(|target| !target.is_empty()));
         assert!(count < before.len() || before.iter().zip(&after).all(|(b, a)| a.is_subset(b)));
         before = after;
@@ -87,12 +101,21 @@ fn simple_leaves_no_member_and_no_partition_idle() {
 #[test]
 fn sticky_keeps_a_balanced_assignment_and_promotes_standbys() {
     let part = |id: &str| vec![(UnitSource::Active(id.into()), 6)];
-    let tasks = Tasks { stateful: part("0"), stateless: part("1") };
-    let rules = ManagedGroupConfig { standby_replicas: 1, ..ManagedGroupConfig::default() };
+    let tasks = Tasks {
+        stateful: part("0"),
+        stateless: part("1"),
+    };
+    let rules = ManagedGroupConfig {
+        standby_replicas: 1,
+        ..ManagedGroupConfig::default()
+    };
     let assign = |all: &[&ManagedMember]| assign_sticky(all, &tasks, &rules);
     let before = run(&[], 6, assign);
     assert_eq!(before.iter().flatten().count(), 18);
-    assert!(spread(before.iter().map(AssignmentUnits::len)) <= 2, "{before:?}");
+    assert!(
+        spread(before.iter().map(AssignmentUnits::len)) <= 2,
+        "{before:?}"
+    );
     assert_eq!(run(&before, 6, assign), before);
 
     let after = run(&before, 4, assign);
@@ -101,8 +124,16 @@ fn sticky_keeps_a_balanced_assignment_and_promotes_standbys() {
     };
     for task in UnitSource::Active("0".into()).units(0..6) {
         let copy = task.in_role(UnitSource::Standby).unwrap();
-        let heir = if slot(&before, &task) < 4 { &task } else { &copy };
-        assert_eq!(slot(&after, &task) / 2, slot(&before, heir) / 2, "{task:?} lost its state");
+        let heir = if slot(&before, &task) < 4 {
+            &task
+        } else {
+            &copy
+        };
+        assert_eq!(
+            slot(&after, &task) / 2,
+            slot(&before, heir) / 2,
+            "{task:?} lost its state"
+        );
         assert_ne!(slot(&after, &task) / 2, slot(&after, &copy) / 2);
     }
 }

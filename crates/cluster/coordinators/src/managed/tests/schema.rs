@@ -13,7 +13,9 @@ fn records_of_kafka() -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
             .map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap())
             .collect()
     };
-    let lines = include_str!("kafka_records.txt").lines().map(|line| line.split_once(' ').unwrap());
+    let lines = include_str!("kafka_records.txt")
+        .lines()
+        .map(|line| line.split_once(' ').unwrap());
     lines.map(move |(key, value)| (bytes(key), bytes(value)))
 }
 
@@ -26,7 +28,10 @@ fn records_of_kafka_are_read_and_written_back_unchanged() {
             let decoded = RecordKey::decode(&key).unwrap().unwrap();
             if decoded.group_type == kind {
                 ManagedGroup::replay(&mut group, &decoded, Some(&value)).unwrap();
-                expected.push(CoordinatorRecord { key, value: Some(value) });
+                expected.push(CoordinatorRecord {
+                    key,
+                    value: Some(value),
+                });
             }
         }
         assert_eq!(group.unwrap().to_records(), expected);

@@ -60,7 +60,10 @@ impl SharePartition {
             self.end_offset = offsets.end;
         }
 
-        let state = DeliveryState::Acquired { holder: holder.clone(), until: Duration::MAX };
+        let state = DeliveryState::Acquired {
+            holder: holder.clone(),
+            until: Duration::MAX,
+        };
         self.in_flight.insert(InFlightRange {
             offsets,
             delivery_count: deliveries.saturating_add(1),
@@ -100,9 +103,11 @@ impl SharePartition {
             .in_flight
             .ranges_from(offsets.start)
             .take_while(|range| range.offsets.start < offsets.end);
-        let acquired = acquired.filter(|range| is_acquired_by(holder, range)).map(|range| {
-            range.offsets.start.max(offsets.start)..range.offsets.end.min(offsets.end)
-        });
+        let acquired = acquired
+            .filter(|range| is_acquired_by(holder, range))
+            .map(|range| {
+                range.offsets.start.max(offsets.start)..range.offsets.end.min(offsets.end)
+            });
         for offsets in acquired.collect::<Vec<_>>() {
             for range in self.in_flight.take(&offsets) {
                 let deliveries = if counts_as_delivery {
@@ -126,6 +131,9 @@ impl SharePartition {
     /// How many records below [`SharePartition::end_offset`] wait for a consumer, and how many are held.
     #[must_use]
     pub fn in_flight_counts(&self) -> (i64, i64) {
-        (self.in_flight.count() - self.in_flight.acquired_count(), self.in_flight.acquired_count())
+        (
+            self.in_flight.count() - self.in_flight.acquired_count(),
+            self.in_flight.acquired_count(),
+        )
     }
 }

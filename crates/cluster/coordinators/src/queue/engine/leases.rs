@@ -22,7 +22,12 @@ impl SharePartition {
     #[must_use]
     pub fn next_lease_candidate(&self, config: &QueueConfig) -> Option<Offset> {
         let next = self.next_acquirable_offset(Offset::ZERO, &FetchBudget::strict(1), config)?;
-        Some(self.key_order.unknown_keys.first().map_or(next, |unread| next.min(*unread)))
+        Some(
+            self.key_order
+                .unknown_keys
+                .first()
+                .map_or(next, |unread| next.min(*unread)),
+        )
     }
 
     /// Leases (locks until a deadline) the [`SharePartition::next_lease_candidate`] to a consumer, and returns its delivery count. `key_hash` is the hash of the record's ordering key.
@@ -43,8 +48,11 @@ impl SharePartition {
         }
 
         let offsets = offset..offset.next();
-        let failed_deliveries =
-            self.in_flight.take(&offsets).first().map_or(0, |range| range.delivery_count);
+        let failed_deliveries = self
+            .in_flight
+            .take(&offsets)
+            .first()
+            .map_or(0, |range| range.delivery_count);
         self.end_offset = self.end_offset.max(offsets.end);
 
         // Only a first delivery lets the next record with its key into the same response. So a record that keeps failing does not use up the attempts of those behind it.
@@ -64,11 +72,16 @@ impl SharePartition {
             return None;
         }
 
-        let state = DeliveryState::Acquired { holder: lease.holder.clone(), until: lease.until };
+        let state = DeliveryState::Acquired {
+            holder: lease.holder.clone(),
+            until: lease.until,
+        };
         let delivery_count = failed_deliveries.saturating_add(1);
         let range = InFlightRange {
             offsets,
-            delivery_count: lease.last_attempt.stored_delivery_count(delivery_count, config),
+            delivery_count: lease
+                .last_attempt
+                .stored_delivery_count(delivery_count, config),
             state,
         };
         if lets_next_follow(&range)
@@ -104,7 +117,11 @@ impl SharePartition {
         let next_holder = Lease::holder_of(next_token);
         if !is_acquired_by(&Lease::holder_of(token), range) {
             let is_repeated = is_acquired_by(&next_holder, range);
-            return if is_repeated { Ok(()) } else { Err(NotAcquired(offset)) };
+            return if is_repeated {
+                Ok(())
+            } else {
+                Err(NotAcquired(offset))
+            };
         }
 
         let offsets = offset..offset.next();
@@ -123,7 +140,10 @@ impl SharePartition {
         self.in_flight.insert(InFlightRange {
             offsets,
             delivery_count: deliveries,
-            state: DeliveryState::Acquired { holder: next_holder, until },
+            state: DeliveryState::Acquired {
+                holder: next_holder,
+                until,
+            },
         });
         Ok(())
     }
@@ -136,7 +156,11 @@ impl SharePartition {
         (now, config): (Duration, &QueueConfig),
     ) -> Result<(), NotAcquired> {
         let offsets = offset..offset.next();
-        self.acknowledge(&Lease::holder_of(token), &[(offsets.clone(), ack_type)], (now, config))?;
+        self.acknowledge(
+            &Lease::holder_of(token),
+            &[(offsets.clone(), ack_type)],
+            (now, config),
+        )?;
 
         let (deliveries, until) = match self.range_at(offset) {
             Some(&InFlightRange {
@@ -165,8 +189,10 @@ impl SharePartition {
     /// The offsets of the records that `holder` has leased, with their delivery counts.
     #[must_use]
     pub fn leased_to(&self, holder: &ConsumerId) -> Vec<(Offset, i16)> {
-        let ranges =
-            self.in_flight.ranges_from(Offset::ZERO).filter(|range| is_acquired_by(holder, range));
+        let ranges = self
+            .in_flight
+            .ranges_from(Offset::ZERO)
+            .filter(|range| is_acquired_by(holder, range));
         ranges
             .flat_map(|range| {
                 (range.offsets.start.0..range.offsets.end.0)
@@ -177,14 +203,23 @@ impl SharePartition {
 
     /// Makes the record at `offset` ready, if it was waiting for an earlier record with its ordering key.
     pub(super) fn unblock(&mut self, offset: Offset) {
-        if self.range_at(offset).is_some_and(|range| range.state == DeliveryState::Blocked) {
+        if self
+            .range_at(offset)
+            .is_some_and(|range| range.state == DeliveryState::Blocked)
+        {
             for range in self.in_flight.take(&(offset..offset.next())) {
-                self.in_flight.insert(InFlightRange { state: DeliveryState::Available, ..range });
+                self.in_flight.insert(InFlightRange {
+                    state: DeliveryState::Available,
+                    ..range
+                });
             }
         }
     }
 
     fn range_at(&self, offset: Offset) -> Option<&InFlightRange> {
-        self.in_flight.ranges_from(offset).next().filter(|range| range.offsets.start <= offset)
+        self.in_flight
+            .ranges_from(offset)
+            .next()
+            .filter(|range| range.offsets.start <= offset)
     }
 }

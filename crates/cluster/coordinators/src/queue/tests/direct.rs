@@ -70,9 +70,17 @@ fn only_finished_records_are_done_also_for_the_next_leader() {
             }
 
             let head = (from..).find_map(|at| {
-                if let State::Ready(count) = model[at] { Some((offset(at), count)) } else { None }
+                if let State::Ready(count) = model[at] {
+                    Some((offset(at), count))
+                } else {
+                    None
+                }
             });
-            assert_eq!(Some(queue.first_available(offset(from))), head, "seed {seed}, step {step}");
+            assert_eq!(
+                Some(queue.first_available(offset(from))),
+                head,
+                "seed {seed}, step {step}"
+            );
         }
 
         let (start, ranges) = queue.take_changes();
@@ -95,7 +103,10 @@ fn no_number_of_deliveries_ends_a_record() {
         assert!(queue.acquire_record(Offset::ZERO, &holder));
         queue.release_records(&holder, Offset::ZERO..Offset::MAX, true);
     }
-    assert_eq!(queue.first_available(Offset::ZERO), (Offset::ZERO, i16::MAX));
+    assert_eq!(
+        queue.first_available(Offset::ZERO),
+        (Offset::ZERO, i16::MAX)
+    );
 }
 
 #[test]

@@ -32,26 +32,58 @@ proptest! {
 
 #[test]
 fn the_state_of_a_key_ends_with_its_records_or_with_its_group() {
-    let mut store = Store { partitions: 2, ..Store::new() };
-    let queues = [("g", "old", 0), ("g", "open", 0), ("g", "old", 1), ("g2", "old", 0)].map(
-        |(group, key, partition)| {
-            (queue_name(group, key), QueueState::empty(QueueId { partition, ..ID }))
-        },
-    );
+    let mut store = Store {
+        partitions: 2,
+        ..Store::new()
+    };
+    let queues = [
+        ("g", "old", 0),
+        ("g", "open", 0),
+        ("g", "old", 1),
+        ("g2", "old", 0),
+    ]
+    .map(|(group, key, partition)| {
+        (
+            queue_name(group, key),
+            QueueState::empty(QueueId { partition, ..ID }),
+        )
+    });
     for (name, queue) in &queues {
-        assert_eq!(store.ask_as(name, Open, queue.clone()).unwrap().start, Some(Offset::ZERO));
-        store.ask_as(name, Write, queue.clone().with_encoded_start_offset(5)).unwrap();
+        assert_eq!(
+            store.ask_as(name, Open, queue.clone()).unwrap().start,
+            Some(Offset::ZERO)
+        );
+        store
+            .ask_as(name, Write, queue.clone().with_encoded_start_offset(5))
+            .unwrap();
     }
 
-    let ranges =
-        vec![StateRange { offsets: Offset(6)..Offset(11), progress: RecordDeliveryState::Done }];
-    store.ask_as(&queues[1].0, Write, QueueState { ranges, ..QueueState::empty(ID) }).unwrap();
+    let ranges = vec![StateRange {
+        offsets: Offset(6)..Offset(11),
+        progress: RecordDeliveryState::Done,
+    }];
+    store
+        .ask_as(
+            &queues[1].0,
+            Write,
+            QueueState {
+                ranges,
+                ..QueueState::empty(ID)
+            },
+        )
+        .unwrap();
     let kept = |store: &mut Store| {
         store.crash();
-        queues.clone().map(|(name, it)| store.ask_as(&name, Summarize, it).unwrap().start.is_some())
+        queues
+            .clone()
+            .map(|(name, it)| store.ask_as(&name, Summarize, it).unwrap().start.is_some())
     };
     store
-        .ask_as(&queue_name("g", ""), Reset, QueueState::empty(ID).with_encoded_start_offset(10))
+        .ask_as(
+            &queue_name("g", ""),
+            Reset,
+            QueueState::empty(ID).with_encoded_start_offset(10),
+        )
         .unwrap();
     assert_eq!(kept(&mut store), [false, true, true, true]);
 

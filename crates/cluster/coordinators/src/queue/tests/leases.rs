@@ -12,18 +12,26 @@ use crate::queue::{
     AcknowledgeType, Lease, LeaseExtension, NotAcquired, QueueConfig, SharePartition,
 };
 
-const PATIENT: QueueConfig = QueueConfig { deliveries_max: i16::MAX, ..RULES };
+const PATIENT: QueueConfig = QueueConfig {
+    deliveries_max: i16::MAX,
+    ..RULES
+};
 const MINUTE: Duration = Duration::from_secs(60);
 
 /// Leases at most `max` records from a log with these keys. Key 0 has no line.
 fn answer(queue: &mut SharePartition, keys: &[u64], lease: &Lease, max: usize) -> Vec<usize> {
     let mut got = Vec::new();
     while got.len() < max
-        && let Some(at) =
-            queue.next_lease_candidate(&PATIENT).map(|at| usize::try_from(at.0).unwrap())
+        && let Some(at) = queue
+            .next_lease_candidate(&PATIENT)
+            .map(|at| usize::try_from(at.0).unwrap())
         && let Some(&key) = keys.get(at)
     {
-        got.extend(queue.lease((key > 0).then_some(key), lease, &PATIENT).map(|_| at));
+        got.extend(
+            queue
+                .lease((key > 0).then_some(key), lease, &PATIENT)
+                .map(|_| at),
+        );
     }
     got
 }
@@ -44,7 +52,11 @@ fn fail_over(queue: &mut SharePartition, store: &mut Store, rules: &QueueConfig)
     store
         .ask(
             StateOperation::Write,
-            QueueState { start: Some(start), ranges, ..QueueState::empty(ID) },
+            QueueState {
+                start: Some(start),
+                ranges,
+                ..QueueState::empty(ID)
+            },
         )
         .unwrap();
     store.crash();
@@ -52,7 +64,10 @@ fn fail_over(queue: &mut SharePartition, store: &mut Store, rules: &QueueConfig)
 }
 
 fn empty() -> (SharePartition, Store) {
-    (SharePartition::restore(Offset::ZERO, &[], Duration::ZERO, &PATIENT), Store::new())
+    (
+        SharePartition::restore(Offset::ZERO, &[], Duration::ZERO, &PATIENT),
+        Store::new(),
+    )
 }
 
 proptest! {
@@ -105,18 +120,27 @@ proptest! {
 #[test]
 fn an_extension_outlives_its_leader_and_keeps_its_line_waiting() {
     let (mut queue, mut store) = empty();
-    assert_eq!(answer(&mut queue, &[1, 1], &Lease::sequential(10, MINUTE), 9), [0, 1]);
+    assert_eq!(
+        answer(&mut queue, &[1, 1], &Lease::sequential(10, MINUTE), 9),
+        [0, 1]
+    );
     let extend = |queue: &mut SharePartition, why| {
         queue.extend_lease((Offset::ZERO, 10), (why, 9 * MINUTE), &PATIENT)
     };
     extend(&mut queue, LeaseExtension::Replace).unwrap();
 
     // The clock of the next leader began two minutes later.
-    let later = QueueConfig { clock_origin: PATIENT.clock_origin.plus_ms(120_000), ..PATIENT };
+    let later = QueueConfig {
+        clock_origin: PATIENT.clock_origin.plus_ms(120_000),
+        ..PATIENT
+    };
     let mut queue = fail_over(&mut queue, &mut store, &later);
     queue.tick(Duration::ZERO, &later);
     assert_eq!(extend(&mut queue, LeaseExtension::Replace), Ok(()));
-    assert_eq!(extend(&mut queue, LeaseExtension::Renew), Err(NotAcquired(Offset::ZERO)));
+    assert_eq!(
+        extend(&mut queue, LeaseExtension::Renew),
+        Err(NotAcquired(Offset::ZERO))
+    );
     assert_eq!(accept(&mut queue, 10, 0), Err(NotAcquired(Offset::ZERO)));
 
     let next = Lease::sequential(20, 60 * MINUTE);
@@ -133,9 +157,16 @@ fn a_suspended_delivery_does_not_count() {
     let (mut queue, _) = empty();
     for token in 1..9 {
         assert_eq!(queue.next_lease_candidate(&RULES), Some(Offset::ZERO));
-        assert_eq!(queue.lease(None, &Lease::new(token, MINUTE), &RULES), Some(1));
+        assert_eq!(
+            queue.lease(None, &Lease::new(token, MINUTE), &RULES),
+            Some(1)
+        );
         queue
-            .extend_lease((Offset::ZERO, token), (LeaseExtension::Suspend, MINUTE), &RULES)
+            .extend_lease(
+                (Offset::ZERO, token),
+                (LeaseExtension::Suspend, MINUTE),
+                &RULES,
+            )
             .unwrap();
         queue.tick(MINUTE, &RULES);
     }

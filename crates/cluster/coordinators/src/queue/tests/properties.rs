@@ -78,17 +78,24 @@ fn each(offsets: &Range<Offset>) -> Range<i64> {
 
 impl World {
     fn below(&mut self, limit: i64) -> i64 {
-        self.random = self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        self.random = self
+            .random
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1);
         i64::try_from(self.random >> 33).unwrap() % limit
     }
 
     /// The rules that the engine gets.
     fn given(&self) -> QueueConfig {
         match self.bug {
-            Some(Bug::LocksEndEarly) => {
-                QueueConfig { lock_duration: self.rules.lock_duration / 3, ..self.rules }
-            }
-            Some(Bug::NoBackoff) => QueueConfig { backoff: Duration::ZERO, ..self.rules },
+            Some(Bug::LocksEndEarly) => QueueConfig {
+                lock_duration: self.rules.lock_duration / 3,
+                ..self.rules
+            },
+            Some(Bug::NoBackoff) => QueueConfig {
+                backoff: Duration::ZERO,
+                ..self.rules
+            },
             _ => self.rules,
         }
     }
@@ -96,8 +103,11 @@ impl World {
     fn fetch(&mut self, who: &ConsumerId) -> Checked {
         let limit = 1 + self.below(6);
         let is_strict = self.below(2) == 0;
-        let mut allowance =
-            if is_strict { FetchBudget::strict(limit) } else { FetchBudget::whole_batches(limit) };
+        let mut allowance = if is_strict {
+            FetchBudget::strict(limit)
+        } else {
+            FetchBudget::whole_batches(limit)
+        };
         let rules = self.given();
         let mut cursor = Offset::ZERO;
         let mut got = Vec::new();
@@ -108,32 +118,57 @@ impl World {
         {
             cursor = Offset((from.0 / BATCH + 1) * BATCH);
             if self.seen.contains_key(&from.0) {
-                self.queue.acquire(who, from..cursor, &mut allowance, &mut got, (self.now, &rules));
+                self.queue.acquire(
+                    who,
+                    from..cursor,
+                    &mut allowance,
+                    &mut got,
+                    (self.now, &rules),
+                );
             } else {
                 self.queue.skip(from..cursor);
             }
         }
 
         let total: i64 = got.iter().map(|it| it.offsets.end - it.offsets.start).sum();
-        ensure(total < limit + if is_strict { 1 } else { BATCH }, "too many records")?;
-        for (at, count) in got.iter().flat_map(|it| each(&it.offsets).map(|at| (at, it.count))) {
+        ensure(
+            total < limit + if is_strict { 1 } else { BATCH },
+            "too many records",
+        )?;
+        for (at, count) in got
+            .iter()
+            .flat_map(|it| each(&it.offsets).map(|at| (at, it.count)))
+        {
             let seen = self.seen.get_mut(&at).ok_or("no such record")?;
             ensure(seen.held.is_none(), "held twice")?;
             ensure(!seen.known.1, "delivered after its end")?;
             ensure(!seen.has_letter, "delivered after its letter")?;
             ensure(self.now >= seen.not_before, "retried early")?;
-            ensure(seen.known.0 < count && count <= seen.count + 1, "wrong count")?;
-            ensure(count < rules.deliveries_max || total == 1, "last delivery in company")?;
+            ensure(
+                seen.known.0 < count && count <= seen.count + 1,
+                "wrong count",
+            )?;
+            ensure(
+                count < rules.deliveries_max || total == 1,
+                "last delivery in company",
+            )?;
             seen.held = Some((who.clone(), self.now + self.rules.lock_duration));
             seen.count = count;
         }
 
-        let held: i64 = self.seen.values().map(|seen| i64::from(seen.held.is_some())).sum();
+        let held: i64 = self
+            .seen
+            .values()
+            .map(|seen| i64::from(seen.held.is_some()))
+            .sum();
         ensure(held <= rules.acquired_max, "too many locks")
     }
 
     fn holds(&self, who: &ConsumerId, at: i64) -> bool {
-        self.seen.get(&at).and_then(|seen| seen.held.as_ref()).is_some_and(|held| held.0 == *who)
+        self.seen
+            .get(&at)
+            .and_then(|seen| seen.held.as_ref())
+            .is_some_and(|held| held.0 == *who)
     }
 
     fn settle(
@@ -143,8 +178,14 @@ impl World {
         verdict: AcknowledgeType,
     ) -> Checked {
         let settlement = (Offset(offsets.start)..Offset(offsets.end), verdict);
-        let counts = self.queue.acknowledge(who, &[settlement], (self.now, &self.given())).is_ok();
-        ensure(counts == offsets.clone().all(|at| self.holds(who, at)), "wrong answer")?;
+        let counts = self
+            .queue
+            .acknowledge(who, &[settlement], (self.now, &self.given()))
+            .is_ok();
+        ensure(
+            counts == offsets.clone().all(|at| self.holds(who, at)),
+            "wrong answer",
+        )?;
         for (_, seen) in self.seen.range_mut(offsets).filter(|_| counts) {
             match verdict {
                 AcknowledgeType::Renew => {
@@ -167,7 +208,10 @@ impl World {
     }
 
     fn lose_locks(&mut self, which: impl Fn(&(ConsumerId, Duration)) -> bool) {
-        let lost = self.seen.values_mut().filter(|seen| seen.held.as_ref().is_some_and(&which));
+        let lost = self
+            .seen
+            .values_mut()
+            .filter(|seen| seen.held.as_ref().is_some_and(&which));
         lost.for_each(|seen| seen.fail(self.now, &self.rules));
     }
 
@@ -181,7 +225,11 @@ impl World {
     /// A write that fails may still arrive at any later time.
     fn write(&mut self, fails: bool) {
         let (start, ranges) = self.queue.take_changes();
-        let change = QueueState { start: Some(start), ranges, ..self.opened.clone() };
+        let change = QueueState {
+            start: Some(start),
+            ranges,
+            ..self.opened.clone()
+        };
         if !fails {
             self.store.ask(StateOperation::Write, change).unwrap();
             return self.seen.values_mut().for_each(|seen| {
@@ -250,7 +298,9 @@ impl World {
             0..5 => self.fetch(&who)?,
             5..15 => {
                 let from = self.below(self.queue.end_offset().0 + 1);
-                let first = (from..LOG_END).find(|at| self.holds(&who, *at)).unwrap_or(from);
+                let first = (from..LOG_END)
+                    .find(|at| self.holds(&who, *at))
+                    .unwrap_or(from);
                 let verdict = match self.below(6) {
                     0 => AcknowledgeType::Reject,
                     1 => AcknowledgeType::Renew,
@@ -263,7 +313,11 @@ impl World {
             15..17 => self.pass(10),
             17..19 => self.write(fails),
             19 => self.write_letters(fails)?,
-            20 => drop(self.late.pop().map(|late| self.store.ask(StateOperation::Write, late))),
+            20 => drop(
+                self.late
+                    .pop()
+                    .map(|late| self.store.ask(StateOperation::Write, late)),
+            ),
             21 => self.store.crash(),
             22 => self.fail_over(),
             _ => {
@@ -299,8 +353,11 @@ impl World {
 }
 
 fn run(seed: u64, bug: Option<Bug>) -> Checked {
-    let rules =
-        QueueConfig { acquired_max: 14, backoff: Duration::from_secs(seed % 2 * 8), ..RULES };
+    let rules = QueueConfig {
+        acquired_max: 14,
+        backoff: Duration::from_secs(seed % 2 * 8),
+        ..RULES
+    };
     let mut world = World {
         random: seed,
         bug,
@@ -338,6 +395,9 @@ fn planted_bugs_are_caught() {
         (Bug::DoneBeforeTheLetter, "lost"),
         (Bug::LetterBeforeTheWrite, "delivered after its letter"),
     ] {
-        assert!((0..100).any(|seed| run(seed, Some(bug)) == Err(violation)), "{bug:?}");
+        assert!(
+            (0..100).any(|seed| run(seed, Some(bug)) == Err(violation)),
+            "{bug:?}"
+        );
     }
 }

@@ -29,13 +29,23 @@ impl Bench {
         let batch = Offset::ZERO..Offset(log_end);
         let mut got = Vec::new();
         let allowance = &mut FetchBudget::whole_batches(1);
-        self.queue.acquire(&"a".into(), batch, allowance, &mut got, (self.now, &self.rules));
-        got.iter().map(|it| (it.offsets.start.0..it.offsets.end.0, it.count)).collect()
+        self.queue.acquire(
+            &"a".into(),
+            batch,
+            allowance,
+            &mut got,
+            (self.now, &self.rules),
+        );
+        got.iter()
+            .map(|it| (it.offsets.start.0..it.offsets.end.0, it.count))
+            .collect()
     }
 
     fn settle(&mut self, offsets: Range<i64>, verdict: AcknowledgeType) {
         let settlement = (Offset(offsets.start)..Offset(offsets.end), verdict);
-        self.queue.acknowledge(&"a".into(), &[settlement], (self.now, &self.rules)).unwrap();
+        self.queue
+            .acknowledge(&"a".into(), &[settlement], (self.now, &self.rules))
+            .unwrap();
     }
 
     /// Goes to the next deadline, and returns how many seconds that took.
@@ -48,8 +58,11 @@ impl Bench {
 
 #[test]
 fn the_backoff_doubles_up_to_its_limit() {
-    let mut bench =
-        Bench::new(QueueConfig { backoff: Duration::from_secs(20), deliveries_max: 9, ..RULES });
+    let mut bench = Bench::new(QueueConfig {
+        backoff: Duration::from_secs(20),
+        deliveries_max: 9,
+        ..RULES
+    });
     for (count, wait) in [(1, 20), (2, 40), (3, 60), (4, 60)] {
         assert_eq!(bench.acquire(1), [(0..1, count)]);
         bench.settle(0..1, AcknowledgeType::Release);
@@ -81,7 +94,11 @@ fn a_record_that_crashes_its_consumer_takes_no_other_with_it() {
             false => bench.settle(offsets, AcknowledgeType::Accept),
         }
     }
-    let dead: Vec<_> = bench.queue.dead_ranges().map(|it| (it.offsets, it.deliveries)).collect();
+    let dead: Vec<_> = bench
+        .queue
+        .dead_ranges()
+        .map(|it| (it.offsets, it.deliveries))
+        .collect();
     assert_eq!(dead, [(Offset(4)..Offset(5), 3)]);
 }
 
@@ -92,11 +109,18 @@ fn the_limit_on_open_records_bounds_the_stored_ranges() {
         for at in offsets {
             bench.settle(
                 at..at + 1,
-                if at % 2 == 0 { AcknowledgeType::Reject } else { AcknowledgeType::Accept },
+                if at % 2 == 0 {
+                    AcknowledgeType::Reject
+                } else {
+                    AcknowledgeType::Accept
+                },
             );
         }
     }
-    assert_eq!(i64::try_from(bench.queue.dead_ranges().count()), Ok(OPEN_RECORDS_MAX));
+    assert_eq!(
+        i64::try_from(bench.queue.dead_ranges().count()),
+        Ok(OPEN_RECORDS_MAX)
+    );
     assert!(bench.queue.take_changes().1.len() <= RANGES_MAX);
     bench.queue.mark_dead_lettered(&(Offset(0)..Offset(1)));
     assert_eq!(bench.acquire(1_000_000).len(), 1);
@@ -104,12 +128,20 @@ fn the_limit_on_open_records_bounds_the_stored_ranges() {
 
 #[test]
 fn an_answer_that_has_records_already_passes_a_last_retry() {
-    let mut bench = Bench::new(QueueConfig { deliveries_max: 2, ..RULES });
+    let mut bench = Bench::new(QueueConfig {
+        deliveries_max: 2,
+        ..RULES
+    });
     bench.acquire(1);
     bench.settle(0..1, AcknowledgeType::Release);
-    let allowance = FetchBudget { is_unused: false, ..FetchBudget::whole_batches(5) };
+    let allowance = FetchBudget {
+        is_unused: false,
+        ..FetchBudget::whole_batches(5)
+    };
     assert_eq!(
-        bench.queue.next_acquirable_offset(Offset::ZERO, &allowance, &bench.rules),
+        bench
+            .queue
+            .next_acquirable_offset(Offset::ZERO, &allowance, &bench.rules),
         Some(Offset(1))
     );
 }
@@ -126,7 +158,11 @@ fn a_consumer_that_is_denied_the_dead_letter_topic_uses_up_no_record() {
         let allowance = &mut FetchBudget::whole_batches(1).with_last_attempt(LastAttempt::Repeats);
         let when = (bench.now, &bench.rules);
         let batch = Offset::ZERO..Offset(1);
-        assert!(bench.queue.acquire(&"a".into(), batch, allowance, &mut Vec::new(), when));
+        assert!(
+            bench
+                .queue
+                .acquire(&"a".into(), batch, allowance, &mut Vec::new(), when)
+        );
         bench.settle(0..1, AcknowledgeType::Release);
     }
 
@@ -140,5 +176,9 @@ fn a_consumer_that_is_denied_the_dead_letter_topic_uses_up_no_record() {
 
     assert_eq!(bench.acquire(1), [(0..1, 2)]);
     bench.settle(0..1, AcknowledgeType::Release);
-    assert_eq!(bench.queue.dead_ranges().count(), 1, "another consumer's last attempt counts");
+    assert_eq!(
+        bench.queue.dead_ranges().count(),
+        1,
+        "another consumer's last attempt counts"
+    );
 }

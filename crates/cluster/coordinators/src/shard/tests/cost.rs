@@ -53,7 +53,10 @@ fn stable_groups(shard: &mut GroupShard) -> Vec<(String, Vec<String>)> {
                 session_timeout_ms: 45_000,
                 rebalance_timeout_ms: 300_000,
                 protocol_type: "consumer".to_owned(),
-                protocols: vec![Protocol { name: "range".into(), metadata: [0; 20].into() }],
+                protocols: vec![Protocol {
+                    name: "range".into(),
+                    metadata: [0; 20].into(),
+                }],
                 requires_known_member_id: false,
                 supports_skip_assignment: true,
                 random: u128::try_from(group * MEMBERS + member).unwrap(),
@@ -65,12 +68,21 @@ fn stable_groups(shard: &mut GroupShard) -> Vec<(String, Vec<String>)> {
     }
 
     // The initial delay is extended once, as members joined during it.
-    assert!(shard.tick(Duration::from_secs(3), Timestamp(3_000)).is_empty());
+    assert!(
+        shard
+            .tick(Duration::from_secs(3), Timestamp(3_000))
+            .is_empty()
+    );
     now += Duration::from_secs(6);
     for (_, reply) in shard.tick(now, Timestamp(6_000)).replies {
-        let GroupReply::Join(Ok(joined)) = reply else { panic!("{reply:?}") };
+        let GroupReply::Join(Ok(joined)) = reply else {
+            panic!("{reply:?}")
+        };
         // Joins are answered group by group, in the order in which the groups were created.
-        let place = groups.iter().position(|(_, ids)| ids.len() < MEMBERS).unwrap();
+        let place = groups
+            .iter()
+            .position(|(_, ids)| ids.len() < MEMBERS)
+            .unwrap();
         groups[place].1.push(joined.member_id.to_string());
     }
 
@@ -99,7 +111,11 @@ fn a_thousand_groups_of_ten_members_commit_every_second() {
     let mut shard = load(&GroupConfig::default(), &[], Duration::ZERO);
     let groups = stable_groups(&mut shard);
     let timers = GROUPS * (MEMBERS + 1);
-    assert_eq!(shard.timers.len(), timers, "a session for each member, a check for each group");
+    assert_eq!(
+        shard.timers.len(),
+        timers,
+        "a session for each member, a check for each group"
+    );
 
     let mut wakes = 0;
     for second in 7..67_u64 {
@@ -131,8 +147,15 @@ fn a_thousand_groups_of_ten_members_commit_every_second() {
         }
     }
 
-    assert_eq!(shard.timers.len(), timers, "heartbeats and commits leave nothing behind");
-    assert!(wakes <= 2, "{wakes} wake-ups in a minute in which nothing was due");
+    assert_eq!(
+        shard.timers.len(),
+        timers,
+        "heartbeats and commits leave nothing behind"
+    );
+    assert!(
+        wakes <= 2,
+        "{wakes} wake-ups in a minute in which nothing was due"
+    );
     assert_eq!(shard.offset_count(), GROUPS * MEMBERS);
     shard.check();
 }

@@ -11,12 +11,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 fn config() -> GroupConfig {
-    GroupConfig { initial_rebalance_delay: Duration::ZERO, ..GroupConfig::default() }
+    GroupConfig {
+        initial_rebalance_delay: Duration::ZERO,
+        ..GroupConfig::default()
+    }
 }
 
 fn handle(shard: &mut GroupShard, token: u64, request: GroupRequest) -> Effects {
-    let effects =
-        shard.handle(Duration::from_secs(1), Timestamp(1_000), RequestToken(token), request);
+    let effects = shard.handle(
+        Duration::from_secs(1),
+        Timestamp(1_000),
+        RequestToken(token),
+        request,
+    );
     shard.check();
     effects
 }
@@ -31,7 +38,10 @@ fn join(random: u128, metadata: usize) -> JoinRequest {
         session_timeout_ms: 10_000,
         rebalance_timeout_ms: 60_000,
         protocol_type: "consumer".to_owned(),
-        protocols: vec![Protocol { name: "p".into(), metadata: vec![0; metadata].into() }],
+        protocols: vec![Protocol {
+            name: "p".into(),
+            metadata: vec![0; metadata].into(),
+        }],
         requires_known_member_id: false,
         supports_skip_assignment: true,
         random,
@@ -49,13 +59,24 @@ fn join_error(effects: &Effects) -> Option<GroupError> {
 fn member_ids_given_out_are_limited_and_expire() {
     let mut shard = load(&config(), &[], Duration::ZERO);
     let pending = |random| {
-        GroupRequest::Join(JoinRequest { requires_known_member_id: true, ..join(random, 9) })
+        GroupRequest::Join(JoinRequest {
+            requires_known_member_id: true,
+            ..join(random, 9)
+        })
     };
     for n in 0..limits::PENDING_MEMBERS_MAX {
         let n = u64::try_from(n).unwrap();
-        let effects =
-            shard.handle(Duration::ZERO, Timestamp(0), RequestToken(n), pending(n.into()));
-        assert_eq!(join_error(&effects), Some(GroupError::MemberIdRequired), "{n}");
+        let effects = shard.handle(
+            Duration::ZERO,
+            Timestamp(0),
+            RequestToken(n),
+            pending(n.into()),
+        );
+        assert_eq!(
+            join_error(&effects),
+            Some(GroupError::MemberIdRequired),
+            "{n}"
+        );
     }
 
     let effects = handle(&mut shard, 5_000, pending(5_000));
@@ -63,7 +84,11 @@ fn member_ids_given_out_are_limited_and_expire() {
     let _ = shard.tick(Duration::from_secs(10), Timestamp(10_000));
     let effects = handle(&mut shard, 5_001, pending(5_001));
     assert_eq!(join_error(&effects), Some(GroupError::MemberIdRequired));
-    assert_eq!(shard.timers.len(), 2, "one for the member, one for the group");
+    assert_eq!(
+        shard.timers.len(),
+        2,
+        "one for the member, one for the group"
+    );
 }
 
 #[test]
@@ -82,10 +107,16 @@ fn a_member_offers_few_protocols() {
     let mut shard = load(&config(), &[], Duration::ZERO);
     let mut request = join(1, 0);
     request.protocols = (0..=limits::PROTOCOLS_PER_MEMBER_MAX)
-        .map(|n| Protocol { name: n.to_string().into(), metadata: Arc::from([]) })
+        .map(|n| Protocol {
+            name: n.to_string().into(),
+            metadata: Arc::from([]),
+        })
         .collect();
     let effects = handle(&mut shard, 1, GroupRequest::Join(request));
-    assert_eq!(join_error(&effects), Some(GroupError::InconsistentGroupProtocol));
+    assert_eq!(
+        join_error(&effects),
+        Some(GroupError::InconsistentGroupProtocol)
+    );
     assert_eq!(shard.group_count(), 0, "a refused join makes no group");
 }
 
@@ -93,7 +124,9 @@ fn a_member_offers_few_protocols() {
 fn an_assignment_too_large_for_the_log_is_refused_and_the_group_tries_again() {
     let mut shard = load(&config(), &[], Duration::ZERO);
     let effects = handle(&mut shard, 1, GroupRequest::Join(join(1, 10)));
-    let [(_, GroupReply::Join(Ok(joined)))] = &effects.replies[..] else { panic!("{effects:?}") };
+    let [(_, GroupReply::Join(Ok(joined)))] = &effects.replies[..] else {
+        panic!("{effects:?}")
+    };
     let sync = |generation, size| {
         GroupRequest::Sync(SyncRequest {
             group_id: "g".to_owned(),
@@ -114,7 +147,10 @@ fn an_assignment_too_large_for_the_log_is_refused_and_the_group_tries_again() {
     assert_eq!(effects.replies, [(RequestToken(2), expected)]);
     assert!(effects.records.is_empty());
 
-    let again = JoinRequest { member_id: joined.member_id.to_string(), ..join(1, 10) };
+    let again = JoinRequest {
+        member_id: joined.member_id.to_string(),
+        ..join(1, 10)
+    };
     let effects = handle(&mut shard, 3, GroupRequest::Join(again));
     assert_eq!(join_error(&effects), None);
 
@@ -150,7 +186,11 @@ fn a_tick_stops_when_its_records_fill_a_batch() {
             retention_ms: None,
             knows_member_epochs: true,
             transaction: None,
-            topics: vec![CommitTopic { topic, topic_id: None, partitions }],
+            topics: vec![CommitTopic {
+                topic,
+                topic_id: None,
+                partitions,
+            }],
         });
         assert_eq!(handle(&mut shard, n, request).records.len(), 50);
     }
@@ -169,7 +209,10 @@ fn a_tick_stops_when_its_records_fill_a_batch() {
         shard.check();
     }
 
-    assert_eq!((tombstones, shard.group_count(), shard.offset_count()), (1_020, 0, 0));
+    assert_eq!(
+        (tombstones, shard.group_count(), shard.offset_count()),
+        (1_020, 0, 0)
+    );
     assert!(ticks > 5, "{ticks} ticks");
 }
 
@@ -191,7 +234,10 @@ fn a_replay_counts_what_it_leaves_out() {
     shard.replay(&crate::schema::group_key("g"), None, None);
 
     let replayed = shard.replay_counts();
-    assert_eq!((replayed.applied, replayed.skipped, replayed.malformed), (1, 1, 3));
+    assert_eq!(
+        (replayed.applied, replayed.skipped, replayed.malformed),
+        (1, 1, 3)
+    );
     shard.finish_loading(Duration::ZERO);
     shard.check();
     assert_eq!(shard.group_count(), 0);
@@ -201,7 +247,10 @@ fn a_replay_counts_what_it_leaves_out() {
 fn nothing_is_answered_from_a_shard_that_is_not_loaded() {
     let mut shard = GroupShard::new(config());
     let effects = handle(&mut shard, 1, GroupRequest::Join(join(1, 9)));
-    assert_eq!(join_error(&effects), Some(GroupError::CoordinatorLoadInProgress));
+    assert_eq!(
+        join_error(&effects),
+        Some(GroupError::CoordinatorLoadInProgress)
+    );
 
     // Older clients give up on that error here.
     let sync = SyncRequest {

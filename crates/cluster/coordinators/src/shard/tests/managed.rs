@@ -28,7 +28,9 @@ pub(super) fn topic_id(name: &str) -> [u8; 16] {
 }
 
 fn topic_name(id: [u8; 16]) -> String {
-    String::from_utf8_lossy(&id).trim_end_matches('\0').to_owned()
+    String::from_utf8_lossy(&id)
+        .trim_end_matches('\0')
+        .to_owned()
 }
 
 impl TestCluster {
@@ -56,11 +58,16 @@ impl Topics for TestCluster {
     }
 
     fn topic_info(&self, name: &str) -> Option<AssignorTopicInfo> {
-        Some(AssignorTopicInfo { id: topic_id(name), partitions: *self.sizes.get(name)? })
+        Some(AssignorTopicInfo {
+            id: topic_id(name),
+            partitions: *self.sizes.get(name)?,
+        })
     }
 
     fn topic_name(&self, id: [u8; 16]) -> Option<Arc<str>> {
-        Some(topic_name(id)).filter(|name| self.sizes.contains_key(name)).map(Arc::from)
+        Some(topic_name(id))
+            .filter(|name| self.sizes.contains_key(name))
+            .map(Arc::from)
     }
 
     fn topic_names(&self) -> Box<dyn Iterator<Item = &str> + '_> {
@@ -79,7 +86,12 @@ struct Driver {
 impl Driver {
     fn new() -> Self {
         let shard = super::load(&GroupConfig::default(), &[], Duration::ZERO);
-        Self { cluster: TestCluster::default(), shard, log: Vec::new(), now: Duration::ZERO }
+        Self {
+            cluster: TestCluster::default(),
+            shard,
+            log: Vec::new(),
+            now: Duration::ZERO,
+        }
     }
 
     fn set_topic(&mut self, name: &str, partitions: i32) {

@@ -163,23 +163,39 @@ impl World {
 
     /// A current member of the group, or a member id that was given out recently.
     fn id(&self, group: usize, who: usize) -> String {
-        let members = self.shard.groups.get(GROUPS[group]).map(|g| g.to_metadata().members);
+        let members = self
+            .shard
+            .groups
+            .get(GROUPS[group])
+            .map(|g| g.to_metadata().members);
         if let Some(member) = members.iter().flatten().nth(who) {
             return member.member_id.to_string();
         }
         let ids = &self.seen[group].ids;
         let recent = ids.len().saturating_sub(5);
-        ids.get(recent + who).or_else(|| ids.last()).cloned().unwrap_or_else(|| "x".to_owned())
+        ids.get(recent + who)
+            .or_else(|| ids.last())
+            .cloned()
+            .unwrap_or_else(|| "x".to_owned())
     }
 
     fn member_count(&self, group: usize) -> usize {
-        self.shard.groups.get(GROUPS[group]).map_or(0, |g| g.to_metadata().members.len())
+        self.shard
+            .groups
+            .get(GROUPS[group])
+            .map_or(0, |g| g.to_metadata().members.len())
     }
 
     /// The leader.
     fn leader(&self, group: usize) -> usize {
-        let metadata = self.shard.groups.get(GROUPS[group]).map(|g| g.to_metadata());
-        let members = metadata.iter().flat_map(|m| m.members.iter().map(move |member| (m, member)));
+        let metadata = self
+            .shard
+            .groups
+            .get(GROUPS[group])
+            .map(|g| g.to_metadata());
+        let members = metadata
+            .iter()
+            .flat_map(|m| m.members.iter().map(move |member| (m, member)));
         members
             .enumerate()
             .find(|(_, (m, member))| m.leader.as_deref() == Some(&*member.member_id))
@@ -194,7 +210,10 @@ impl World {
                 let effects = self.shard.remove_deleted_topics(&[(TOPICS[*topic], None)]);
                 self.take(effects);
             }
-            Op::JoinAll { protocols, rebalance } => {
+            Op::JoinAll {
+                protocols,
+                rebalance,
+            } => {
                 let count = self.member_count(group);
                 for who in 0..count {
                     let join = Join {
@@ -219,7 +238,14 @@ impl World {
                 let mut order: Vec<usize> = (0..count).filter(|who| *who != leader).collect();
                 order.insert(if *leader_first { 0 } else { order.len() }, leader);
                 for who in order {
-                    self.apply(group, &Op::Sync { who, instance: false, behind: 0 });
+                    self.apply(
+                        group,
+                        &Op::Sync {
+                            who,
+                            instance: false,
+                            behind: 0,
+                        },
+                    );
                 }
             }
             Op::Join(_)
@@ -247,11 +273,20 @@ impl World {
         let current = self.shard.groups.get(GROUPS[group]);
         let generation = current.map_or(0, |g| g.generation);
         let request = match op {
-            Op::Join(Join { who, instance, version, protocols, session, rebalance }) => {
+            Op::Join(Join {
+                who,
+                instance,
+                version,
+                protocols,
+                session,
+                rebalance,
+            }) => {
                 let offer = |bit: u8, name: &str| {
                     let metadata = subscription(&TOPICS[..usize::from(*protocols % 2 + 1)]);
-                    (*protocols & bit != 0)
-                        .then(|| Protocol { name: name.into(), metadata: metadata.into() })
+                    (*protocols & bit != 0).then(|| Protocol {
+                        name: name.into(),
+                        metadata: metadata.into(),
+                    })
                 };
                 GroupRequest::Join(JoinRequest {
                     group_id,
@@ -271,13 +306,19 @@ impl World {
                     random: self.tokens.into(),
                 })
             }
-            Op::Sync { who, instance, behind } => {
+            Op::Sync {
+                who,
+                instance,
+                behind,
+            } => {
                 let generation = generation - behind;
                 let member_id = self.id(group, *who);
                 let members = current.map(|g| g.to_metadata().members).unwrap_or_default();
                 let assignments = members.iter().map(|m| Assignment {
                     member_id: m.member_id.to_string(),
-                    assignment: format!("{}|{}", self.tokens, m.member_id).into_bytes().into(),
+                    assignment: format!("{}|{}", self.tokens, m.member_id)
+                        .into_bytes()
+                        .into(),
                 });
                 let instance_id = members
                     .iter()
@@ -306,31 +347,40 @@ impl World {
                         member_id: String::new(),
                         instance_id: Some(INSTANCES[*i].to_owned()),
                     },
-                    None => LeavingMember { member_id: self.id(group, *who), instance_id: None },
+                    None => LeavingMember {
+                        member_id: self.id(group, *who),
+                        instance_id: None,
+                    },
                 };
-                GroupRequest::Leave(LeaveRequest { group_id, members: vec![member] })
-            }
-            Op::Commit { who, topic, partition, retention } => {
-                GroupRequest::CommitOffsets(CommitOffsets {
+                GroupRequest::Leave(LeaveRequest {
                     group_id,
-                    member_id: who.map_or_else(String::new, |who| self.id(group, who)),
-                    instance_id: None,
-                    generation: who.map_or(-1, |_| generation),
-                    retention_ms: retention.then_some(30_000),
-                    knows_member_epochs: true,
-                    transaction: None,
-                    topics: vec![CommitTopic {
-                        topic: TOPICS[*topic].to_owned(),
-                        topic_id: Some([7; 16]),
-                        partitions: vec![CommitPartition {
-                            partition: *partition,
-                            offset: Offset(i64::try_from(self.tokens).unwrap()),
-                            leader_epoch: LeaderEpoch(1),
-                            metadata: "note".to_owned(),
-                        }],
-                    }],
+                    members: vec![member],
                 })
             }
+            Op::Commit {
+                who,
+                topic,
+                partition,
+                retention,
+            } => GroupRequest::CommitOffsets(CommitOffsets {
+                group_id,
+                member_id: who.map_or_else(String::new, |who| self.id(group, who)),
+                instance_id: None,
+                generation: who.map_or(-1, |_| generation),
+                retention_ms: retention.then_some(30_000),
+                knows_member_epochs: true,
+                transaction: None,
+                topics: vec![CommitTopic {
+                    topic: TOPICS[*topic].to_owned(),
+                    topic_id: Some([7; 16]),
+                    partitions: vec![CommitPartition {
+                        partition: *partition,
+                        offset: Offset(i64::try_from(self.tokens).unwrap()),
+                        leader_epoch: LeaderEpoch(1),
+                        metadata: "note".to_owned(),
+                    }],
+                }],
+            }),
             Op::DeleteOffsets { topic } => GroupRequest::DeleteOffsets(DeleteOffsets {
                 group_id,
                 topics: vec![TopicPartitions {
@@ -365,15 +415,25 @@ impl World {
             self.take(effects);
             self.shard.check();
             rounds += 1;
-            assert!(rounds < 100_000, "time does not pass: {deadline:?} is due again and again");
+            assert!(
+                rounds < 100_000,
+                "time does not pass: {deadline:?} is due again and again"
+            );
         }
         self.now = until;
     }
 
     fn restart(&mut self) {
         let parked = self.shard.close(GroupError::NotCoordinator);
-        self.take(Effects { replies: parked, ..Effects::default() });
-        assert!(self.waiting.is_empty(), "parked in a closed shard: {:?}", self.waiting);
+        self.take(Effects {
+            replies: parked,
+            ..Effects::default()
+        });
+        assert!(
+            self.waiting.is_empty(),
+            "parked in a closed shard: {:?}",
+            self.waiting
+        );
         assert_eq!(self.shard.next_deadline(), None);
         self.shard = load(&self.config, &self.log, self.now);
         for seen in &mut self.seen {
@@ -385,7 +445,9 @@ impl World {
 
     fn take(&mut self, effects: Effects) {
         for record in &effects.records {
-            let Key::Group(id) = schema::decode_key(&record.key).unwrap() else { continue };
+            let Key::Group(id) = schema::decode_key(&record.key).unwrap() else {
+                continue;
+            };
             let seen = &mut self.seen[GROUPS.iter().position(|g| *g == id).unwrap()];
             if record.value.is_none() {
                 seen.generation = 0;
@@ -394,8 +456,10 @@ impl World {
         }
         self.log.extend(effects.records);
         for (token, reply) in effects.replies {
-            let (group, generation) =
-                self.waiting.remove(&token).unwrap_or_else(|| panic!("{token:?} answered twice"));
+            let (group, generation) = self
+                .waiting
+                .remove(&token)
+                .unwrap_or_else(|| panic!("{token:?} answered twice"));
             self.observe(group, generation, &reply);
         }
     }
@@ -404,7 +468,10 @@ impl World {
         let seen = &mut self.seen[group];
         match reply {
             GroupReply::Join(Ok(joined)) => {
-                assert!(joined.generation >= seen.generation, "generation went back: {joined:?}");
+                assert!(
+                    joined.generation >= seen.generation,
+                    "generation went back: {joined:?}"
+                );
                 seen.generation = joined.generation;
                 seen.ids.push(joined.member_id.to_string());
             }
@@ -414,9 +481,14 @@ impl World {
             GroupReply::Sync(Ok(synced)) if !synced.assignment.is_empty() => {
                 let share = String::from_utf8(synced.assignment.to_vec()).unwrap();
                 let (leader_sync, _) = share.split_once('|').unwrap();
-                let first =
-                    seen.assignments.entry(generation).or_insert_with(|| leader_sync.to_owned());
-                assert_eq!(first, leader_sync, "two assignments of generation {generation}");
+                let first = seen
+                    .assignments
+                    .entry(generation)
+                    .or_insert_with(|| leader_sync.to_owned());
+                assert_eq!(
+                    first, leader_sync,
+                    "two assignments of generation {generation}"
+                );
             }
             _ => {}
         }
@@ -448,7 +520,10 @@ impl World {
                     // A group that only had offsets, and is in its first rebalance at most.
                     let unrecorded = live.protocol_type.is_none()
                         || !matches!(live.state, GroupState::Stable | GroupState::Empty);
-                    assert!(unrecorded && live.offsets.is_empty(), "{kind}: {id} is lost");
+                    assert!(
+                        unrecorded && live.offsets.is_empty(),
+                        "{kind}: {id} is lost"
+                    );
                     continue;
                 };
 
@@ -461,7 +536,10 @@ impl World {
                 if matches!(live.state, GroupState::Stable | GroupState::Empty) {
                     assert_eq!(durable(live), durable(replayed), "{kind}: {id}");
                     assert_eq!(live.state, replayed.state, "{kind}: {id}");
-                    assert_eq!(live.subscribed_topics, replayed.subscribed_topics, "{kind}: {id}");
+                    assert_eq!(
+                        live.subscribed_topics, replayed.subscribed_topics,
+                        "{kind}: {id}"
+                    );
                 }
             }
         }
@@ -526,8 +604,19 @@ fn the_world_reaches_stable_groups() {
     world.apply(0, &join);
     world.apply(0, &Op::SyncAll { leader_first: true });
     world.apply(0, &join);
-    world.apply(0, &Op::JoinAll { protocols: 3, rebalance: 60_000 });
-    world.apply(0, &Op::SyncAll { leader_first: false });
+    world.apply(
+        0,
+        &Op::JoinAll {
+            protocols: 3,
+            rebalance: 60_000,
+        },
+    );
+    world.apply(
+        0,
+        &Op::SyncAll {
+            leader_first: false,
+        },
+    );
 
     let group = &world.shard.groups["g"];
     assert_eq!((group.state, group.generation), (GroupState::Stable, 2));

@@ -28,11 +28,16 @@ fn run(text: &str) -> String {
 }
 
 fn check(name: &str) {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata").join(name);
+    let path = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("testdata")
+        .join(name);
     let recorded = std::fs::read_to_string(&path).unwrap();
     let actual = run(&recorded);
     if std::env::var_os("UPDATE").is_some() {
-        #[expect(clippy::disallowed_methods, reason = "records what a person then reviews")]
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "records what a person then reviews"
+        )]
         std::fs::write(&path, actual).unwrap();
         return;
     }
@@ -40,7 +45,11 @@ fn check(name: &str) {
     for (number, (recorded, actual)) in recorded.lines().zip(actual.lines()).enumerate() {
         assert_eq!(actual, recorded, "{name}, line {}", number + 1);
     }
-    assert_eq!(actual.lines().count(), recorded.lines().count(), "{name}: number of lines");
+    assert_eq!(
+        actual.lines().count(),
+        recorded.lines().count(),
+        "{name}: number of lines"
+    );
 }
 
 macro_rules! scenarios {

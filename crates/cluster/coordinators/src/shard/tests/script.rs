@@ -52,14 +52,21 @@ fn reload(config: &GroupConfig, log: &[Logged], now: Duration) -> GroupShard {
         }
     }
 
-    assert_eq!(shard.replay_counts().malformed, 0, "a record of ours cannot be read");
+    assert_eq!(
+        shard.replay_counts().malformed,
+        0,
+        "a record of ours cannot be read"
+    );
     shard.finish_loading(now);
     shard
 }
 
 impl Default for Script {
     fn default() -> Self {
-        let config = GroupConfig { initial_rebalance_delay: Duration::ZERO, ..Default::default() };
+        let config = GroupConfig {
+            initial_rebalance_delay: Duration::ZERO,
+            ..Default::default()
+        };
         let shard = reload(&config, &[], Duration::ZERO);
         Self {
             config,
@@ -82,7 +89,9 @@ impl<'a> Words<'a> {
     }
 
     pub(super) fn get(&self, key: &str) -> Option<&'a str> {
-        self.0.iter().find_map(|word| word.strip_prefix(key)?.strip_prefix('='))
+        self.0
+            .iter()
+            .find_map(|word| word.strip_prefix(key)?.strip_prefix('='))
     }
 
     fn text(&self, key: &str, otherwise: &str) -> String {
@@ -94,7 +103,8 @@ impl<'a> Words<'a> {
     }
 
     pub(super) fn number(&self, key: &str, otherwise: i32) -> i32 {
-        self.get(key).map_or(otherwise, |value| value.parse().unwrap())
+        self.get(key)
+            .map_or(otherwise, |value| value.parse().unwrap())
     }
 
     fn ms(&self, key: &str, otherwise: &str) -> i32 {
@@ -136,7 +146,8 @@ impl Script {
             "cluster" => text::configure(&mut self.cluster, &Words(words.collect())),
             // The last records never reached the log.
             "lose" => {
-                self.log.truncate(self.log.len() - words.next().unwrap().parse::<usize>().unwrap());
+                self.log
+                    .truncate(self.log.len() - words.next().unwrap().parse::<usize>().unwrap());
             }
             "config" => self.configure(&Words(words.collect())),
             "wait" => {
@@ -162,7 +173,9 @@ impl Script {
                 self.log.push(Logged::Marker(producer, is_committed));
             }
             "topic-deleted" => {
-                let effects = self.shard.remove_deleted_topics(&[(words.next().unwrap(), None)]);
+                let effects = self
+                    .shard
+                    .remove_deleted_topics(&[(words.next().unwrap(), None)]);
                 self.show(&mut out, effects);
             }
             _ => {
@@ -232,7 +245,10 @@ impl Script {
             Logged::Record(record, None) => record,
             Logged::Record(_, Some(_)) | Logged::Marker(..) => panic!("the log has transactions"),
         };
-        let log: Vec<_> = std::mem::take(&mut self.log).into_iter().map(record).collect();
+        let log: Vec<_> = std::mem::take(&mut self.log)
+            .into_iter()
+            .map(record)
+            .collect();
         for (place, record) in log.iter().enumerate() {
             let superseded = log[place + 1..].iter().any(|later| later.key == record.key);
             if !superseded && record.value.is_some() {
@@ -254,15 +270,26 @@ impl Script {
     }
 
     fn show_reply(&self, out: &mut String, token: RequestToken, reply: &GroupReply) {
-        let label = if token.0 == self.tokens { String::new() } else { format!("[{}] ", token.0) };
+        let label = if token.0 == self.tokens {
+            String::new()
+        } else {
+            format!("[{}] ", token.0)
+        };
         writeln!(out, "{label}{}", show::reply(reply)).unwrap();
     }
 
     fn show(&mut self, out: &mut String, effects: Effects) {
         // Records of managed groups are many and short, so they share a line.
-        for records in effects.records.chunk_by(|a, b| a.key[1] > 2 && b.key[1] > 2) {
-            writeln!(out, "record {}", Vec::from_iter(records.iter().map(show::record)).join(" "))
-                .unwrap();
+        for records in effects
+            .records
+            .chunk_by(|a, b| a.key[1] > 2 && b.key[1] > 2)
+        {
+            writeln!(
+                out,
+                "record {}",
+                Vec::from_iter(records.iter().map(show::record)).join(" ")
+            )
+            .unwrap();
         }
 
         for (token, reply) in &effects.replies {
@@ -273,7 +300,12 @@ impl Script {
         if let Some(producer) = producer {
             writeln!(out, "in the transaction of {}", producer.0).unwrap();
         }
-        self.log.extend(effects.records.into_iter().map(|record| Logged::Record(record, producer)));
+        self.log.extend(
+            effects
+                .records
+                .into_iter()
+                .map(|record| Logged::Record(record, producer)),
+        );
     }
 
     pub(super) fn request(
@@ -345,7 +377,10 @@ impl Script {
                             }
                             None => Arc::from(assignment.as_bytes()),
                         };
-                        Assignment { member_id: long(member), assignment }
+                        Assignment {
+                            member_id: long(member),
+                            assignment,
+                        }
                     };
                     shares.split(',').map(share).collect()
                 }),
@@ -378,7 +413,9 @@ impl Script {
                 member_id: words.id(),
                 instance_id,
                 generation: words.number("generation", -1),
-                retention_ms: words.get("retention").map(|_| words.ms("retention", "0s").into()),
+                retention_ms: words
+                    .get("retention")
+                    .map(|_| words.ms("retention", "0s").into()),
                 knows_member_epochs: words.number("v", 9) >= 9,
                 transaction: words
                     .get("producer")
@@ -419,9 +456,15 @@ fn parse_protocols(text: &str) -> Vec<Protocol> {
         .map(|text| match text.split_once('(') {
             Some((name, topics)) => {
                 let topics: Vec<&str> = topics.trim_end_matches(')').split(',').collect();
-                Protocol { name: name.into(), metadata: subscription(&topics).into() }
+                Protocol {
+                    name: name.into(),
+                    metadata: subscription(&topics).into(),
+                }
             }
-            None => Protocol { name: text.into(), metadata: Arc::from(text.as_bytes()) },
+            None => Protocol {
+                name: text.into(),
+                metadata: Arc::from(text.as_bytes()),
+            },
         })
         .collect()
 }
@@ -429,10 +472,14 @@ fn parse_protocols(text: &str) -> Vec<Protocol> {
 /// `member`, `member/instance` or `/instance`.
 fn parse_leaving(text: &str) -> LeavingMember {
     match text.split_once('/') {
-        Some((member, instance)) => {
-            LeavingMember { member_id: long(member), instance_id: Some(instance.to_owned()) }
-        }
-        None => LeavingMember { member_id: long(text), instance_id: None },
+        Some((member, instance)) => LeavingMember {
+            member_id: long(member),
+            instance_id: Some(instance.to_owned()),
+        },
+        None => LeavingMember {
+            member_id: long(text),
+            instance_id: None,
+        },
     }
 }
 
@@ -453,13 +500,20 @@ fn parse_commit((topic, partition, text): (&str, i32, &str)) -> CommitTopic {
 }
 
 fn one_partition((topic, partition, _): (&str, i32, &str)) -> TopicPartitions {
-    TopicPartitions { topic: topic.to_owned(), topic_id: None, partitions: vec![partition] }
+    TopicPartitions {
+        topic: topic.to_owned(),
+        topic_id: None,
+        partitions: vec![partition],
+    }
 }
 
 /// A group in one line.
 fn summary(group: &crate::group::Group) -> String {
     let metadata = group.to_metadata();
-    let mut line = format!("= {} {} generation={}", group.id, group.state, group.generation);
+    let mut line = format!(
+        "= {} {} generation={}",
+        group.id, group.state, group.generation
+    );
     if let Some(leader) = metadata.leader {
         let ids: Vec<&str> = metadata.members.iter().map(|m| &*m.member_id).collect();
         write!(line, " leader={leader} members=[{}]", ids.join(" ")).unwrap();

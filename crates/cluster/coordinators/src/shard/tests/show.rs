@@ -32,7 +32,10 @@ pub(super) fn long(id: &str) -> String {
 }
 
 fn list<T>(items: impl IntoIterator<Item = T>, show: impl Fn(T) -> String) -> String {
-    format!("[{}]", items.into_iter().map(show).collect::<Vec<_>>().join(" "))
+    format!(
+        "[{}]",
+        items.into_iter().map(show).collect::<Vec<_>>().join(" ")
+    )
 }
 
 fn option(value: Option<impl Display>) -> String {
@@ -53,8 +56,10 @@ fn metadata(bytes: &[u8]) -> String {
 
 /// An assignment as partitions if it has the consumer format, else as text.
 fn assignment(bytes: &[u8]) -> String {
-    text::from_assignment(bytes)
-        .map_or_else(|| String::from_utf8_lossy(bytes).into_owned(), |units| text::units(&units))
+    text::from_assignment(bytes).map_or_else(
+        || String::from_utf8_lossy(bytes).into_owned(),
+        |units| text::units(&units),
+    )
 }
 
 fn joined(joined: &JoinResponse) -> String {
@@ -70,7 +75,10 @@ fn joined(joined: &JoinResponse) -> String {
     if !joined.members.is_empty() {
         line += " members=";
         line += &list(&joined.members, |m| {
-            let instance = m.instance_id.as_ref().map_or_else(String::new, |id| format!("/{id}"));
+            let instance = m
+                .instance_id
+                .as_ref()
+                .map_or_else(String::new, |id| format!("/{id}"));
             format!("{}{instance}:{}", m.member_id, metadata(&m.metadata))
         });
     }
@@ -82,9 +90,12 @@ fn joined(joined: &JoinResponse) -> String {
 }
 
 fn topics(topics: &[TopicResult]) -> String {
-    list(topics.iter().flat_map(|t| t.partitions.iter().map(move |p| (t, p))), |(t, p)| {
-        format!("{}:{} {}", t.topic, p.partition, outcome(p.error))
-    })
+    list(
+        topics
+            .iter()
+            .flat_map(|t| t.partitions.iter().map(move |p| (t, p))),
+        |(t, p)| format!("{}:{} {}", t.topic, p.partition, outcome(p.error)),
+    )
 }
 
 fn offset(offset: &CommittedOffset) -> String {
@@ -99,13 +110,18 @@ fn offset(offset: &CommittedOffset) -> String {
 }
 
 fn fetched(topics: &[FetchedTopic]) -> String {
-    list(topics.iter().flat_map(|t| t.partitions.iter().map(move |p| (t, p))), |(t, p)| {
-        let mut stored = p.offset.as_ref().map_or_else(|| "none".to_owned(), offset);
-        if p.is_unstable {
-            stored += " unstable";
-        }
-        format!("{}:{}={stored}", t.topic, p.partition)
-    })
+    list(
+        topics
+            .iter()
+            .flat_map(|t| t.partitions.iter().map(move |p| (t, p))),
+        |(t, p)| {
+            let mut stored = p.offset.as_ref().map_or_else(|| "none".to_owned(), offset);
+            if p.is_unstable {
+                stored += " unstable";
+            }
+            format!("{}:{}={stored}", t.topic, p.partition)
+        },
+    )
 }
 
 /// A reply in one line.
@@ -125,8 +141,10 @@ pub(super) fn reply(reply: &GroupReply) -> String {
         GroupReply::Heartbeat(result) => format!("heartbeat {}", outcome(result.err())),
         GroupReply::Leave(Ok(members)) => {
             let members = list(members, |m| {
-                let instance =
-                    m.instance_id.as_ref().map_or_else(String::new, |id| format!("/{id}"));
+                let instance = m
+                    .instance_id
+                    .as_ref()
+                    .map_or_else(String::new, |id| format!("/{id}"));
                 format!("{}{instance} {}", m.member_id, outcome(m.error))
             });
             format!("left {members}")
@@ -134,8 +152,10 @@ pub(super) fn reply(reply: &GroupReply) -> String {
         GroupReply::Leave(Err(error)) => format!("leave {error:?}"),
         GroupReply::Describe(group) => {
             let members = list(&group.members, |m| {
-                let instance =
-                    m.instance_id.as_ref().map_or_else(String::new, |id| format!("/{id}"));
+                let instance = m
+                    .instance_id
+                    .as_ref()
+                    .map_or_else(String::new, |id| format!("/{id}"));
                 format!(
                     "{}{instance} client={} host={} metadata={} assignment={:?}",
                     m.member_id,
@@ -207,8 +227,10 @@ pub(super) fn record(record: &CoordinatorRecord) -> String {
                 option(value.leader),
                 seconds(value.state_since),
                 list(&value.members, |m| {
-                    let instance =
-                        m.instance_id.as_ref().map_or_else(String::new, |id| format!("/{id}"));
+                    let instance = m
+                        .instance_id
+                        .as_ref()
+                        .map_or_else(String::new, |id| format!("/{id}"));
                     let assignment = assignment(&m.assignment);
                     format!(
                         "{}{instance} {} -> {assignment:?}",
@@ -221,7 +243,11 @@ pub(super) fn record(record: &CoordinatorRecord) -> String {
         },
         Key::Unknown(_) => {
             let key = RecordKey::decode(&record.key).unwrap().unwrap();
-            if value.is_some() { key.to_string() } else { format!("-{key}") }
+            if value.is_some() {
+                key.to_string()
+            } else {
+                format!("-{key}")
+            }
         }
     };
     short(&line)

@@ -33,19 +33,31 @@ fn bytes(hex: &str) -> Vec<u8> {
         .filter(|c| !c.is_whitespace())
         .map(|c| u8::try_from(c.to_digit(16).unwrap()).unwrap())
         .collect();
-    digits.chunks(2).map(|pair| pair[0] << 4 | pair[1]).collect()
+    digits
+        .chunks(2)
+        .map(|pair| pair[0] << 4 | pair[1])
+        .collect()
 }
 
 const fn producer(id: i64, epoch: i16) -> Producer {
-    Producer { id: ProducerId(id), epoch: ProducerEpoch(epoch) }
+    Producer {
+        id: ProducerId(id),
+        epoch: ProducerEpoch(epoch),
+    }
 }
 
 fn aborting(version: usize) -> TransactionMetadata {
     let marker = producer(4_000, 32_767);
     let partitions = [("orders", 0), ("orders", 7), ("__consumer_offsets", 49)];
-    let partitions = partitions.map(|(topic, number)| (topic.into(), number)).into();
+    let partitions = partitions
+        .map(|(topic, number)| (topic.into(), number))
+        .into();
     TransactionMetadata {
-        producer: if version == 1 { producer(5_000, 0) } else { marker },
+        producer: if version == 1 {
+            producer(5_000, 0)
+        } else {
+            marker
+        },
         previous_producer: (version == 1).then_some(producer(4_000, 32_766)),
         timeout_ms: 60_000,
         phase: TransactionPhase::Ending {
@@ -64,18 +76,31 @@ fn aborting(version: usize) -> TransactionMetadata {
 #[test]
 fn keys_are_kafkas() {
     assert_eq!(encode_key("grüße"), bytes(KEY));
-    assert_eq!(decode_key(&bytes(KEY)), Ok(Key::TransactionalId("grüße".to_owned())));
+    assert_eq!(
+        decode_key(&bytes(KEY)),
+        Ok(Key::TransactionalId("grüße".to_owned()))
+    );
     assert_eq!(decode_key(&[0, 1, 7]), Ok(Key::Unknown(1)));
     assert_eq!(decode_key(&[0xff, 0xff]), Ok(Key::Unknown(-1)));
-    assert_eq!(decode_key(&[0, 0, 0xff, 0xff]), Err(MalformedRecord::InvalidLength));
+    assert_eq!(
+        decode_key(&[0, 0, 0xff, 0xff]),
+        Err(MalformedRecord::InvalidLength)
+    );
 }
 
 #[test]
 fn both_versions_are_read() {
     for version in [0, 1] {
-        assert_eq!(decode(&bytes(ABORTING[version])), Ok(aborting(version)), "{version}");
+        assert_eq!(
+            decode(&bytes(ABORTING[version])),
+            Ok(aborting(version)),
+            "{version}"
+        );
         let empty = decode(&bytes(EMPTY[version])).unwrap();
-        assert_eq!((empty.producer, empty.phase), (producer(4_000, 5), TransactionPhase::Empty));
+        assert_eq!(
+            (empty.producer, empty.phase),
+            (producer(4_000, 5), TransactionPhase::Empty)
+        );
         assert_eq!(
             empty.previous_producer, None,
             "{version}: anybody may have asked for this epoch"
@@ -94,7 +119,9 @@ fn both_versions_are_read() {
 #[test]
 fn values_are_kafkas() {
     let mut state = aborting(1);
-    let TransactionPhase::Ending { partitions, .. } = &mut state.phase else { panic!("{state:?}") };
+    let TransactionPhase::Ending { partitions, .. } = &mut state.phase else {
+        panic!("{state:?}")
+    };
     partitions.retain(|(topic, _)| &**topic == "orders");
     let mut expected = bytes(ABORTING[1]);
     let topics = 17;

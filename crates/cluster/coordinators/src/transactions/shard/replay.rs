@@ -30,10 +30,13 @@ impl TransactionShard {
 
     /// Decodes and applies one record of `__transaction_state`. A `value` of `None` is a tombstone. Returns false if the key has an unknown version.
     fn apply_record(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<bool, MalformedRecord> {
-        let Key::TransactionalId(id) = schema::decode_key(key)? else { return Ok(false) };
+        let Key::TransactionalId(id) = schema::decode_key(key)? else {
+            return Ok(false);
+        };
         match value {
             Some(value) => {
-                self.entries.insert(id.into(), TransactionEntry::new(schema::decode(value)?));
+                self.entries
+                    .insert(id.into(), TransactionEntry::new(schema::decode(value)?));
             }
             None => {
                 self.entries.remove(id.as_str());
@@ -53,27 +56,34 @@ impl TransactionShard {
         &self,
         id: &str,
     ) -> impl Iterator<Item = &crate::transactions::state::TopicPartition> {
-        let open = self.entries.get(id).and_then(|entry| match &entry.state.phase {
-            TransactionPhase::Ongoing { partitions } => Some(partitions),
-            TransactionPhase::Empty
-            | TransactionPhase::Ending { .. }
-            | TransactionPhase::Ended { .. } => None,
-        });
+        let open = self
+            .entries
+            .get(id)
+            .and_then(|entry| match &entry.state.phase {
+                TransactionPhase::Ongoing { partitions } => Some(partitions),
+                TransactionPhase::Empty
+                | TransactionPhase::Ending { .. }
+                | TransactionPhase::Ended { .. } => None,
+            });
         open.into_iter().flatten()
     }
 
     /// [`TransactionMetadata::election_checksum`](crate::transactions::State::election_checksum) of an id.
     #[must_use]
     pub fn election_checksum_of(&self, id: &str) -> i64 {
-        self.entries.get(id).map_or(0, |entry| entry.state.election_checksum)
+        self.entries
+            .get(id)
+            .map_or(0, |entry| entry.state.election_checksum)
     }
 
     /// A value that distinguishes the open transaction of `id` from its earlier and later ones.
     #[must_use]
     pub fn transaction_token(&self, id: &str) -> (u64, records::Timestamp) {
-        self.entries.get(id).map_or((0, records::Timestamp::NONE), |entry| {
-            (entry.write_sequence, entry.state.started)
-        })
+        self.entries
+            .get(id)
+            .map_or((0, records::Timestamp::NONE), |entry| {
+                (entry.write_sequence, entry.state.started)
+            })
     }
 
     /// Records that an unclean election has discarded the end of the replayed log. The first request or tick then fences every producer.
@@ -89,7 +99,9 @@ impl TransactionShard {
 
     /// Runs once after a replay: sets the deadlines, and restarts the marker writes of transactions that were being ended. If the log has lost records, it first fences every producer.
     pub(super) fn resume_after_load(&mut self, context: &mut Context<'_>) {
-        let Availability::Loaded(_) = self.availability else { return };
+        let Availability::Loaded(_) = self.availability else {
+            return;
+        };
         self.availability = Availability::Running;
         for (id, entry) in &mut self.entries {
             if self.has_lost_records {
@@ -102,9 +114,11 @@ impl TransactionShard {
                 TransactionPhase::Ongoing { .. } => {
                     remaining_time(transaction_timeout(state), state.started, context.wall_time)
                 }
-                TransactionPhase::Empty | TransactionPhase::Ended { .. } => {
-                    remaining_time(self.config.expiration_of(id), state.updated, context.wall_time)
-                }
+                TransactionPhase::Empty | TransactionPhase::Ended { .. } => remaining_time(
+                    self.config.expiration_of(id),
+                    state.updated,
+                    context.wall_time,
+                ),
                 TransactionPhase::Ending { .. } => {
                     context
                         .effects

@@ -91,7 +91,10 @@ impl World {
         let client = &self.clients[who];
         let place = choice % PARTITIONS;
         let doing = match choice {
-            0..=5 if client.broken => Doing::Ending { ghost, commit: false },
+            0..=5 if client.broken => Doing::Ending {
+                ghost,
+                commit: false,
+            },
             0..=5 if client.version < 2 && !client.added.contains(&place) => {
                 Doing::Adding { ghost, place }
             }
@@ -104,10 +107,18 @@ impl World {
             }
             // A commit waits for all batches.
             6..=8 if !client.broken && !client.unacked.is_empty() => return,
-            6..=8 => Doing::Ending { ghost, commit: !client.broken },
-            9 => Doing::Ending { ghost, commit: false },
+            6..=8 => Doing::Ending {
+                ghost,
+                commit: !client.broken,
+            },
+            9 => Doing::Ending {
+                ghost,
+                commit: false,
+            },
             // After an error that it cannot place, a client may ask for a new epoch.
-            _ => Doing::Init { known: Some(client.producer) },
+            _ => Doing::Init {
+                known: Some(client.producer),
+            },
         };
 
         match doing {
@@ -178,7 +189,10 @@ impl World {
             }),
             Doing::Idle | Doing::Open { .. } | Doing::Dead => return,
         };
-        let from = Origin::Client { who, attempt: client.attempt };
+        let from = Origin::Client {
+            who,
+            attempt: client.attempt,
+        };
         self.network.push(Message::Request { from, request });
     }
 
@@ -206,7 +220,11 @@ impl World {
             (Doing::Ending { ghost, commit }, TransactionReply::End(Ok(producer))) => {
                 assert!(!producer.is_exhausted(), "{producer:?} cannot be fenced");
                 let raised = client.version >= 2;
-                assert_eq!(*producer != client.producer, raised, "the epoch after a transaction");
+                assert_eq!(
+                    *producer != client.producer,
+                    raised,
+                    "the epoch after a transaction"
+                );
                 client.producer = *producer;
                 client.doing = Doing::Idle;
                 return self.ledger.told(ghost, commit);
@@ -226,7 +244,9 @@ impl World {
                 Doing::Adding { .. } | Doing::Ending { .. }
                     if error == TransactionError::ProducerFenced =>
                 {
-                    Doing::Init { known: Some(client.producer) }
+                    Doing::Init {
+                        known: Some(client.producer),
+                    }
                 }
                 Doing::Init { .. } if error == TransactionError::ProducerFenced => Doing::Dead,
                 // Another client has taken over, and got another producer id.

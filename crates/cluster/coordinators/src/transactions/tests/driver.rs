@@ -36,7 +36,14 @@ impl Default for Driver {
 impl Driver {
     pub(super) fn new(config: TransactionConfig, log: Vec<CoordinatorRecord>) -> Self {
         let shard = load(&config, &log, Duration::ZERO);
-        Self { config, shard, log, endings: Vec::new(), now: Duration::ZERO, ids: 0 }
+        Self {
+            config,
+            shard,
+            log,
+            endings: Vec::new(),
+            now: Duration::ZERO,
+            ids: 0,
+        }
     }
 
     pub(super) fn wall(&self) -> Timestamp {
@@ -50,7 +57,9 @@ impl Driver {
     }
 
     pub(super) fn handle(&mut self, request: TransactionRequest) -> TransactionReply {
-        let effects = self.shard.handle(self.now, self.wall(), RequestToken(7), request);
+        let effects = self
+            .shard
+            .handle(self.now, self.wall(), RequestToken(7), request);
         let mut replies = self.take(effects);
         assert_eq!((replies.len(), replies[0].0), (1, RequestToken(7)));
         replies.remove(0).1
@@ -85,7 +94,9 @@ impl Driver {
                 unused_producer_id: fresh,
             })
         });
-        let TransactionReply::Init(answer) = reply else { panic!("{reply:?}") };
+        let TransactionReply::Init(answer) = reply else {
+            panic!("{reply:?}")
+        };
         answer
     }
 
@@ -109,7 +120,9 @@ impl Driver {
             unclean_elections: Vec::new(),
         });
         let reply = self.handle(request);
-        let TransactionReply::AddPartitions(answer) = reply else { panic!("{reply:?}") };
+        let TransactionReply::AddPartitions(answer) = reply else {
+            panic!("{reply:?}")
+        };
         answer
     }
 
@@ -119,7 +132,8 @@ impl Driver {
         partitions: &[i32],
         version: i8,
     ) -> Result<(), TransactionError> {
-        self.ask(producer, partitions, version, false).map(|missing| assert_eq!(missing, []))
+        self.ask(producer, partitions, version, false)
+            .map(|missing| assert_eq!(missing, []))
     }
 
     /// The partitions that are not in the transaction.
@@ -134,8 +148,10 @@ impl Driver {
 
     pub(super) fn end(&mut self, producer: Producer, commit: bool, version: i8) -> Answer {
         // The first record in partition 0 is the only one.
-        let start =
-            TransactionStart { offset: records::Offset(7), epoch: Some(records::LeaderEpoch(3)) };
+        let start = TransactionStart {
+            offset: records::Offset(7),
+            epoch: Some(records::LeaderEpoch(3)),
+        };
         let starts = TransactionStarts::from_iter((version < 2).then_some((partition(0), start)));
         let reply = self.handle_with_id(|fresh| {
             TransactionRequest::End(EndRequest {
@@ -148,7 +164,9 @@ impl Driver {
                 unused_producer_id: fresh,
             })
         });
-        let TransactionReply::End(answer) = reply else { panic!("{reply:?}") };
+        let TransactionReply::End(answer) = reply else {
+            panic!("{reply:?}")
+        };
         answer
     }
 
@@ -167,7 +185,10 @@ impl Driver {
         assert_eq!(self.endings.len(), 1, "{:?}", self.endings);
         let ending = self.endings.remove(0);
         self.report(&ending, ending.partitions.clone());
-        let producer = Producer { id: ending.producer_id, epoch: ending.epoch };
+        let producer = Producer {
+            id: ending.producer_id,
+            epoch: ending.epoch,
+        };
         (producer, ending.committed, ending.version)
     }
 
@@ -191,17 +212,22 @@ impl Driver {
     pub(super) fn describe(&mut self) -> Result<TransactionDescription, TransactionError> {
         let transactional_id = "x".to_owned();
         let reply = self.handle(TransactionRequest::Describe { transactional_id });
-        let TransactionReply::Describe(answer) = reply else { panic!("{reply:?}") };
+        let TransactionReply::Describe(answer) = reply else {
+            panic!("{reply:?}")
+        };
         answer
     }
 
     pub(super) fn state(&mut self) -> &'static str {
-        self.describe().map_or("none", |description| description.state.as_str())
+        self.describe()
+            .map_or("none", |description| description.state.as_str())
     }
 
     pub(super) fn list(&mut self, request: ListRequest) -> TransactionList {
         let reply = self.handle(TransactionRequest::List(request));
-        let TransactionReply::List(Ok(list)) = reply else { panic!("{reply:?}") };
+        let TransactionReply::List(Ok(list)) = reply else {
+            panic!("{reply:?}")
+        };
         list
     }
 }

@@ -36,7 +36,11 @@ pub(super) enum Check {
 
 impl Partition {
     fn tail(&self, id: ProducerId) -> Tail {
-        let new = Tail { epoch: ProducerEpoch::NONE, open: None, markers: 0 };
+        let new = Tail {
+            epoch: ProducerEpoch::NONE,
+            open: None,
+            markers: 0,
+        };
         self.producers.get(&id).copied().unwrap_or(new)
     }
 
@@ -70,7 +74,11 @@ impl Partition {
             assert_eq!(tail.epoch, producer.epoch, "a transaction with two epochs");
         }
 
-        let tail = Tail { epoch: producer.epoch, open: Some(ghost), ..tail };
+        let tail = Tail {
+            epoch: producer.epoch,
+            open: Some(ghost),
+            ..tail
+        };
         self.producers.insert(producer.id, tail);
         self.batches.insert(batch);
         true
@@ -88,13 +96,20 @@ impl Partition {
             return None;
         }
 
-        let after = Tail { epoch: ending.epoch, open: None, markers: tail.markers + 1 };
+        let after = Tail {
+            epoch: ending.epoch,
+            open: None,
+            markers: tail.markers + 1,
+        };
         self.producers.insert(ending.producer_id, after);
         tail.open
     }
 
     pub(super) fn open(&self) -> Vec<Ghost> {
-        self.producers.values().filter_map(|tail| tail.open).collect()
+        self.producers
+            .values()
+            .filter_map(|tail| tail.open)
+            .collect()
     }
 }
 
@@ -137,7 +152,10 @@ impl Ledger {
     pub(super) fn written(&mut self, ghost: Ghost, partition: usize) {
         let transaction = &mut self.transactions[ghost];
         let over = transaction.outcomes.contains_key(&partition);
-        assert!(!over, "transaction {ghost} goes on in {partition} after its marker");
+        assert!(
+            !over,
+            "transaction {ghost} goes on in {partition} after its marker"
+        );
         transaction.written.insert(partition);
     }
 
@@ -151,24 +169,42 @@ impl Ledger {
     }
 
     pub(super) fn ended(&mut self, ghost: Ghost, partition: usize, committed: bool) {
-        let earlier = self.transactions[ghost].outcomes.insert(partition, committed);
-        assert_eq!(earlier, None, "transaction {ghost} is ended twice in {partition}");
+        let earlier = self.transactions[ghost]
+            .outcomes
+            .insert(partition, committed);
+        assert_eq!(
+            earlier, None,
+            "transaction {ghost} is ended twice in {partition}"
+        );
         self.check(ghost);
     }
 
     fn check(&self, ghost: Ghost) {
         let transaction = &self.transactions[ghost];
-        let mut all = transaction.outcomes.values().copied().chain(transaction.told);
+        let mut all = transaction
+            .outcomes
+            .values()
+            .copied()
+            .chain(transaction.told);
         let Some(committed) = all.next() else { return };
-        assert!(all.all(|outcome| outcome == committed), "{ghost} is torn: {transaction:?}");
-        assert!(!committed || transaction.commit_asked, "{ghost}: nobody has committed it");
+        assert!(
+            all.all(|outcome| outcome == committed),
+            "{ghost} is torn: {transaction:?}"
+        );
+        assert!(
+            !committed || transaction.commit_asked,
+            "{ghost}: nobody has committed it"
+        );
     }
 
     /// Every partition of every transaction has its outcome.
     pub(super) fn check_all_ended(&self) {
         for (ghost, transaction) in self.transactions.iter().enumerate() {
             let ended = transaction.outcomes.keys().copied().collect();
-            assert_eq!(transaction.written, ended, "{ghost} has not ended: {transaction:?}");
+            assert_eq!(
+                transaction.written, ended,
+                "{ghost} has not ended: {transaction:?}"
+            );
         }
     }
 

@@ -71,7 +71,12 @@ impl World {
         let messages = self.network.len().max(1);
         match *op {
             Op::Step { who, choice } => self.step(self.recent(who), choice),
-            Op::Transact { who, partitions, choice, slow } => {
+            Op::Transact {
+                who,
+                partitions,
+                choice,
+                slow,
+            } => {
                 let who = self.recent(who);
                 for place in 0..=partitions {
                     self.step(who, place);
@@ -85,8 +90,13 @@ impl World {
                 self.deliver(message);
             }
             Op::Repeat(place) => {
-                let message = self.delivered.get(place % self.delivered.len().max(1)).cloned();
-                message.into_iter().for_each(|message| self.deliver(message));
+                let message = self
+                    .delivered
+                    .get(place % self.delivered.len().max(1))
+                    .cloned();
+                message
+                    .into_iter()
+                    .for_each(|message| self.deliver(message));
             }
             Op::Lose(place) if !self.network.is_empty() => {
                 if self.may_lose(&self.network[place % messages]) {
@@ -110,7 +120,11 @@ impl World {
     fn may_lose(&self, message: &Message) -> bool {
         !matches!(
             message,
-            Message::Marker { .. } | Message::Request { from: Origin::Driver { .. }, .. }
+            Message::Marker { .. }
+                | Message::Request {
+                    from: Origin::Driver { .. },
+                    ..
+                }
         )
     }
 
@@ -170,7 +184,10 @@ fn the_world_reaches_the_next_producer_id() {
 
     world.finish();
     let (committed, aborted) = world.ledger.counts();
-    assert!(committed >= 9 && aborted >= 9, "{committed} committed, {aborted} aborted");
+    assert!(
+        committed >= 9 && aborted >= 9,
+        "{committed} committed, {aborted} aborted"
+    );
 
     let producer = world.shard.entries[IDS[0]].state.producer;
     assert!(producer.id.0 > 1_000, "{producer:?}");

@@ -22,7 +22,10 @@ fn a_replay_counts_what_it_leaves_out() {
     shard.replay(&record.key, Some(&[0, 1, 0]));
 
     let replayed = shard.replay_counts();
-    assert_eq!((replayed.applied, replayed.skipped, replayed.malformed), (1, 1, 4));
+    assert_eq!(
+        (replayed.applied, replayed.skipped, replayed.malformed),
+        (1, 1, 4)
+    );
     assert_eq!(shard.id_count(), 1, "what was known stays");
 
     shard.replay(&encode_key("y"), None);
@@ -45,9 +48,19 @@ fn markers_are_ordered_again_until_all_are_written() {
     assert_eq!(shard.next_deadline(), Some(Duration::from_secs(3)));
 
     let effects = shard.tick(Duration::from_secs(3), START);
-    assert_eq!(effects.marker_writes, std::slice::from_ref(&first), "with all partitions");
-    assert!(effects.awaits_earlier_appends, "the record may not be committed");
-    assert!(shard.tick(Duration::from_secs(3), START).is_empty(), "only once");
+    assert_eq!(
+        effects.marker_writes,
+        std::slice::from_ref(&first),
+        "with all partitions"
+    );
+    assert!(
+        effects.awaits_earlier_appends,
+        "the record may not be committed"
+    );
+    assert!(
+        shard.tick(Duration::from_secs(3), START).is_empty(),
+        "only once"
+    );
 
     // Or by a request that comes earlier.
     let mut shard = super::load(&config, &driver.log, Duration::ZERO);
@@ -69,7 +82,10 @@ fn a_transaction_of_kafka_in_its_broken_last_epoch_is_aborted() {
     record.value.as_mut().unwrap()[10..12].copy_from_slice(&i16::MAX.to_be_bytes());
     driver.log.push(record);
     driver.restart(0);
-    assert_eq!(driver.end(producer(1, i16::MAX), true, 2), Err(TransactionError::ProducerFenced));
+    assert_eq!(
+        driver.end(producer(1, i16::MAX), true, 2),
+        Err(TransactionError::ProducerFenced)
+    );
 
     driver.wait(10);
     assert_eq!(driver.mark(), (producer(1, i16::MAX), false, 1));
@@ -98,7 +114,9 @@ fn a_recovery_fences_every_producer_and_the_next_gets_a_new_id() {
 
         let mut shard = super::load(&TransactionConfig::default(), &driver.log, Duration::ZERO);
         shard.mark_log_truncated();
-        driver.log.extend(shard.tick(Duration::ZERO, START.plus_ms(9)).records);
+        driver
+            .log
+            .extend(shard.tick(Duration::ZERO, START.plus_ms(9)).records);
 
         // The fence is in the log, and outlasts the next leader.
         driver.restart(0);
@@ -108,7 +126,10 @@ fn a_recovery_fences_every_producer_and_the_next_gets_a_new_id() {
             "{steps}"
         );
 
-        let commit = driver.endings.first().filter(|it| it.committed && it.may_be_complete);
+        let commit = driver
+            .endings
+            .first()
+            .filter(|it| it.committed && it.may_be_complete);
         let starts = commit.map(|it| Vec::from_iter(it.starts.values().map(|it| it.offset.0)));
         assert_eq!(starts, (version == 1).then(|| vec![7]), "{steps}");
         assert_eq!(marker.map(|_| driver.mark()), marker);

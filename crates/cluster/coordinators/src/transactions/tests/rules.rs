@@ -54,16 +54,25 @@ fn a_commit_that_has_waited_does_not_end_the_next_transaction() {
     driver.mark();
     driver.add(producer, &[0], 0).unwrap();
     let reply = driver.handle(TransactionRequest::End(late));
-    assert!(matches!(reply, TransactionReply::End(Err(ConcurrentTransactions))), "{reply:?}");
+    assert!(
+        matches!(reply, TransactionReply::End(Err(ConcurrentTransactions))),
+        "{reply:?}"
+    );
 }
 
 #[test]
 fn an_init_checks_the_id_and_the_timeout() {
     let mut driver = Driver::default();
     assert_eq!(driver.init_with("", 10_000, None), Err(InvalidRequest));
-    assert_eq!(driver.init_with(&"x".repeat(5_000), 10_000, None), Err(InvalidRequest));
+    assert_eq!(
+        driver.init_with(&"x".repeat(5_000), 10_000, None),
+        Err(InvalidRequest)
+    );
     for timeout_ms in [i32::MIN, -1, 0, 900_001, i32::MAX] {
-        assert_eq!(driver.init_with("x", timeout_ms, None), Err(InvalidTransactionTimeout));
+        assert_eq!(
+            driver.init_with("x", timeout_ms, None),
+            Err(InvalidTransactionTimeout)
+        );
     }
     assert_eq!(driver.init_with("x", 900_000, None), Ok(producer(1, 0)));
 }
@@ -140,12 +149,22 @@ fn no_client_gets_the_last_epoch() {
     let mut driver = used(32_765);
     let last = driver.init(None).unwrap();
     assert_eq!(driver.init(Some(last)), Ok(producer(1, 0)));
-    assert_eq!(driver.init(Some(last)), Ok(producer(1, 0)), "the answer was lost");
+    assert_eq!(
+        driver.init(Some(last)),
+        Ok(producer(1, 0)),
+        "the answer was lost"
+    );
 
     // Nobody has it, so nobody may use it.
     let mut driver = used(32_767);
-    assert_eq!(driver.add(producer(500, 32_767), &[0], 2), Err(ProducerFenced));
-    assert_eq!(driver.end(producer(500, 32_767), false, 2), Err(ProducerFenced));
+    assert_eq!(
+        driver.add(producer(500, 32_767), &[0], 2),
+        Err(ProducerFenced)
+    );
+    assert_eq!(
+        driver.end(producer(500, 32_767), false, 2),
+        Err(ProducerFenced)
+    );
     assert_eq!(driver.init(None), Ok(producer(1, 0)));
 }
 
@@ -159,13 +178,19 @@ fn partitions_are_added_once() {
     assert_eq!(driver.log.len(), records);
     driver.add(producer, &[0, 2], 2).unwrap();
     assert_eq!(driver.log.len(), records + 1);
-    assert_eq!(driver.describe().unwrap().partitions, [partition(0), partition(2)]);
+    assert_eq!(
+        driver.describe().unwrap().partitions,
+        [partition(0), partition(2)]
+    );
 }
 
 #[test]
 fn only_the_producer_adds_partitions() {
     let (mut driver, it) = started();
-    assert_eq!(driver.add(producer(9, 0), &[0], 2), Err(InvalidProducerIdMapping));
+    assert_eq!(
+        driver.add(producer(9, 0), &[0], 2),
+        Err(InvalidProducerIdMapping)
+    );
     assert_eq!(driver.add(producer(1, 1), &[0], 2), Err(ProducerFenced));
     driver.add(it, &[0], 0).unwrap();
     driver.end(it, true, 0).unwrap();
@@ -182,7 +207,10 @@ fn leaders_verify_the_partitions_of_older_clients() {
     let records = driver.log.len();
     assert_eq!(driver.verify(it, &[0, 1]), Ok(vec![]));
     assert_eq!(driver.verify(it, &[1, 2, 3]), Ok(vec![2, 3]));
-    assert_eq!(driver.verify(producer(9, 0), &[0]), Err(InvalidProducerIdMapping));
+    assert_eq!(
+        driver.verify(producer(9, 0), &[0]),
+        Err(InvalidProducerIdMapping)
+    );
     assert_eq!(driver.log.len(), records, "nothing is added");
 
     driver.end(it, true, 0).unwrap();
@@ -214,16 +242,36 @@ fn version_2_raises_the_epoch_with_each_end() {
     driver.add(first, &[0], 2).unwrap();
     let second = producer(1, 1);
     assert_eq!(driver.end(first, true, 2), Ok(second));
-    assert_eq!(driver.end(first, true, 2), Ok(second), "the answer was lost");
+    assert_eq!(
+        driver.end(first, true, 2),
+        Ok(second),
+        "the answer was lost"
+    );
     assert_eq!(driver.end(first, false, 2), Err(InvalidTxnState));
-    assert_eq!(driver.add(first, &[0], 2), Err(ProducerFenced), "a late batch");
-    assert_eq!(driver.add(second, &[0], 2), Err(ConcurrentTransactions), "the next transaction");
+    assert_eq!(
+        driver.add(first, &[0], 2),
+        Err(ProducerFenced),
+        "a late batch"
+    );
+    assert_eq!(
+        driver.add(second, &[0], 2),
+        Err(ConcurrentTransactions),
+        "the next transaction"
+    );
     assert_eq!(driver.end(second, false, 2), Err(ConcurrentTransactions));
     assert_eq!(driver.mark(), (second, true, 2));
-    assert_eq!(driver.end(first, true, 2), Ok(second), "the answer was lost");
+    assert_eq!(
+        driver.end(first, true, 2),
+        Ok(second),
+        "the answer was lost"
+    );
 
     driver.add(second, &[0], 2).unwrap();
-    assert_eq!(driver.end(first, true, 2), Err(ProducerFenced), "a late repetition");
+    assert_eq!(
+        driver.end(first, true, 2),
+        Err(ProducerFenced),
+        "a late repetition"
+    );
     assert_eq!(driver.end(second, false, 2), Ok(producer(1, 2)));
     assert_eq!(driver.end(second, true, 2), Err(ProducerFenced));
     assert_eq!(driver.mark(), (producer(1, 2), false, 2));
@@ -239,7 +287,11 @@ fn version_2_gets_a_new_producer_id_after_the_last_epoch() {
     assert_eq!(driver.end(last, true, 2), Ok(next), "the answer was lost");
 
     driver.restart(1);
-    assert_eq!(driver.add(next, &[0], 2), Err(ConcurrentTransactions), "not a wrong producer id");
+    assert_eq!(
+        driver.add(next, &[0], 2),
+        Err(ConcurrentTransactions),
+        "not a wrong producer id"
+    );
     assert_eq!(driver.end(last, true, 2), Ok(next), "the answer was lost");
     assert_eq!(driver.mark(), (producer(500, 32_767), true, 2));
 
@@ -254,7 +306,11 @@ fn version_2_aborts_without_partitions_to_fence_late_batches() {
     assert_eq!(driver.end(first, true, 2), Err(InvalidTxnState));
     let second = producer(1, 1);
     assert_eq!(driver.end(first, false, 2), Ok(second));
-    assert_eq!(driver.end(first, false, 2), Ok(second), "the answer was lost");
+    assert_eq!(
+        driver.end(first, false, 2),
+        Ok(second),
+        "the answer was lost"
+    );
     assert_eq!(driver.end(first, true, 2), Err(ProducerFenced));
     assert_eq!((driver.endings.len(), driver.state()), (0, "CompleteAbort"));
     assert_eq!(driver.add(first, &[0], 2), Err(ProducerFenced));
@@ -275,7 +331,10 @@ fn a_transaction_is_complete_when_every_partition_has_its_marker() {
 
     driver.report(&first, vec![partition(1), partition(9)]);
     driver.report(&first, vec![partition(1)]);
-    assert_eq!(driver.describe().unwrap().partitions, [partition(0), partition(2)]);
+    assert_eq!(
+        driver.describe().unwrap().partitions,
+        [partition(0), partition(2)]
+    );
 
     driver.report(&first, vec![partition(0), partition(2)]);
     assert_eq!(driver.state(), "CompleteCommit");
@@ -302,7 +361,11 @@ fn a_transaction_times_out_and_its_producer_may_go_on() {
     assert_eq!(driver.state(), "Ongoing");
 
     driver.wait(1);
-    assert_eq!(driver.state(), "PrepareAbort", "counted from the beginning of the transaction");
+    assert_eq!(
+        driver.state(),
+        "PrepareAbort",
+        "counted from the beginning of the transaction"
+    );
     let second = producer(1, 1);
     assert_eq!(driver.add(first, &[0], 2), Err(ProducerFenced));
     assert_eq!(driver.end(first, true, 2), Err(ProducerFenced));
@@ -325,7 +388,11 @@ fn a_timeout_in_the_last_epoch_leaves_the_producer_id() {
         driver.wait(10);
         if recovers {
             assert_eq!(driver.end(last, false, 2), Ok(producer(1, 0)));
-            assert_eq!(driver.end(last, false, 2), Ok(producer(1, 0)), "the answer was lost");
+            assert_eq!(
+                driver.end(last, false, 2),
+                Ok(producer(1, 0)),
+                "the answer was lost"
+            );
             driver.restart(1);
         }
 
@@ -344,7 +411,11 @@ fn a_transactional_id_expires_a_week_after_its_last_change() {
 
     let it = driver.end(it, true, 2).unwrap();
     driver.wait(8 * DAY);
-    assert_eq!(driver.state(), "PrepareCommit", "the markers are not written");
+    assert_eq!(
+        driver.state(),
+        "PrepareCommit",
+        "the markers are not written"
+    );
 
     driver.mark();
     driver.wait(7 * DAY - 1);
@@ -373,7 +444,11 @@ fn a_restart_counts_from_the_times_of_day_in_the_records() {
     assert_eq!(driver.state(), "PrepareAbort");
     driver.restart(0);
     driver.wait(0);
-    assert_eq!(driver.mark().0, producer(1, 1), "the markers are ordered again");
+    assert_eq!(
+        driver.mark().0,
+        producer(1, 1),
+        "the markers are ordered again"
+    );
 
     driver.restart(8 * 24 * 3_600);
     driver.wait(0);

@@ -45,19 +45,38 @@ pub(super) enum Origin {
 
 #[derive(Clone, Debug)]
 pub(super) enum Message {
-    Request { from: Origin, request: TransactionRequest },
-    Reply { to: Origin, reply: TransactionReply },
+    Request {
+        from: Origin,
+        request: TransactionRequest,
+    },
+    Reply {
+        to: Origin,
+        reply: TransactionReply,
+    },
     Produce(Batch),
-    Produced { batch: Batch, taken: bool },
-    Marker { generation: u64, ending: MarkerWrite, place: usize },
+    Produced {
+        batch: Batch,
+        taken: bool,
+    },
+    Marker {
+        generation: u64,
+        ending: MarkerWrite,
+        place: usize,
+    },
 }
 
 impl Message {
     /// Whether it is between this client and another.
     pub(super) fn concerns(&self, client: usize) -> bool {
         match self {
-            Self::Request { from: Origin::Client { who, .. }, .. }
-            | Self::Reply { to: Origin::Client { who, .. }, .. } => *who == client,
+            Self::Request {
+                from: Origin::Client { who, .. },
+                ..
+            }
+            | Self::Reply {
+                to: Origin::Client { who, .. },
+                ..
+            } => *who == client,
             Self::Produce(batch) | Self::Produced { batch, .. } => batch.who == client,
             Self::Request { .. } | Self::Reply { .. } | Self::Marker { .. } => false,
         }
@@ -119,13 +138,20 @@ impl World {
     /// Version 2 copes with requests and markers that arrive twice. Answers never do.
     fn may_repeat(&self, message: &Message) -> bool {
         match message {
-            Message::Request { from: Origin::Client { who, .. }, .. } => {
-                self.clients[*who].version() >= 2
-            }
+            Message::Request {
+                from: Origin::Client { who, .. },
+                ..
+            } => self.clients[*who].version() >= 2,
             Message::Produce(batch) => batch.version >= 2,
             Message::Marker { ending, .. } => ending.version >= 2,
-            Message::Request { from: Origin::Driver { .. }, .. } => true,
-            Message::Request { from: Origin::Partition(..), .. }
+            Message::Request {
+                from: Origin::Driver { .. },
+                ..
+            } => true,
+            Message::Request {
+                from: Origin::Partition(..),
+                ..
+            }
             | Message::Reply { .. }
             | Message::Produced { .. } => false,
         }
@@ -137,28 +163,49 @@ impl World {
             self.delivered.truncate(50);
         }
         match message {
-            Message::Request { from: Origin::Driver { generation }, .. }
-                if generation != self.generation => {}
+            Message::Request {
+                from: Origin::Driver { generation },
+                ..
+            } if generation != self.generation => {}
             Message::Request { from, request } => {
                 self.tokens += 1;
                 let token = RequestToken(self.tokens);
                 self.waiting.insert(token, (from, request.clone()));
                 let effects = self.shard.handle(self.now, self.wall(), token, request);
-                assert_eq!(effects.replies.len(), 1, "every request is answered at once");
+                assert_eq!(
+                    effects.replies.len(),
+                    1,
+                    "every request is answered at once"
+                );
                 self.take(effects);
             }
-            Message::Reply { to: Origin::Client { who, attempt }, reply } => {
+            Message::Reply {
+                to: Origin::Client { who, attempt },
+                reply,
+            } => {
                 self.answered(who, attempt, &reply);
             }
-            Message::Reply { to: Origin::Partition(batch, verification), reply } => {
-                let TransactionReply::AddPartitions(answer) = reply else { panic!("{reply:?}") };
+            Message::Reply {
+                to: Origin::Partition(batch, verification),
+                reply,
+            } => {
+                let TransactionReply::AddPartitions(answer) = reply else {
+                    panic!("{reply:?}")
+                };
                 let verified = answer.is_ok_and(|missing| missing.is_empty());
                 self.append(batch, verified.then_some(Some(verification)));
             }
-            Message::Reply { to: Origin::Driver { .. }, .. } => {}
+            Message::Reply {
+                to: Origin::Driver { .. },
+                ..
+            } => {}
             Message::Produce(batch) => self.receive(batch),
             Message::Produced { batch, taken } => self.produced(&batch, taken),
-            Message::Marker { generation, ending, place } => {
+            Message::Marker {
+                generation,
+                ending,
+                place,
+            } => {
                 if let Some(ghost) = self.partitions[place].mark(&ending) {
                     self.ledger.ended(ghost, place, ending.committed);
                 }
@@ -167,8 +214,10 @@ impl World {
                     write_sequence: ending.sequence,
                     partitions: vec![partition(i32::try_from(place).unwrap())],
                 });
-                self.network
-                    .push(Message::Request { from: Origin::Driver { generation }, request });
+                self.network.push(Message::Request {
+                    from: Origin::Driver { generation },
+                    request,
+                });
             }
         }
     }
@@ -178,7 +227,10 @@ impl World {
         match self.partitions[batch.place].check(batch.producer, batch.number) {
             Check::Append => self.append(batch, Some(None)),
             Check::Duplicate => self.network.push(Message::Produced { batch, taken: true }),
-            Check::Refuse => self.network.push(Message::Produced { batch, taken: false }),
+            Check::Refuse => self.network.push(Message::Produced {
+                batch,
+                taken: false,
+            }),
             Check::Ask(verification) => {
                 let request = TransactionRequest::AddPartitions(AddPartitionsRequest {
                     transactional_id: batch.id.to_owned(),
@@ -196,7 +248,14 @@ impl World {
 
     /// Appends a batch, unless the coordinator has refused it (`None`).
     fn append(&mut self, batch: Batch, verification: Option<Option<u64>>) {
-        let Batch { number, ghost, place, producer, version, .. } = batch;
+        let Batch {
+            number,
+            ghost,
+            place,
+            producer,
+            version,
+            ..
+        } = batch;
         let taken = verification.is_some_and(|verification| {
             self.partitions[place].append(producer, ghost, number, verification)
         });
@@ -220,7 +279,11 @@ impl World {
 
     /// Commits the records of the oldest effects.
     pub(super) fn commit(&mut self, count: usize) {
-        for effects in self.pending.drain(..count.min(self.pending.len())).collect::<Vec<_>>() {
+        for effects in self
+            .pending
+            .drain(..count.min(self.pending.len()))
+            .collect::<Vec<_>>()
+        {
             self.log.extend(effects.records.iter().cloned());
             self.release(effects);
         }
@@ -267,7 +330,8 @@ impl World {
         self.shard = load(&self.config, &self.log, self.now);
         self.generation += 1;
         // In version 1, a late marker can hit the next transaction, which the protocol cannot prevent.
-        self.network.retain(|m| !matches!(m, Message::Marker { ending, .. } if ending.version < 2));
+        self.network
+            .retain(|m| !matches!(m, Message::Marker { ending, .. } if ending.version < 2));
     }
 
     /// Moves the clock forward.
@@ -281,7 +345,10 @@ impl World {
                 self.take(effects);
             }
             rounds += 1;
-            assert!(rounds < 10_000, "time does not pass: {deadline:?} is due again and again");
+            assert!(
+                rounds < 10_000,
+                "time does not pass: {deadline:?} is due again and again"
+            );
         }
         self.now = until;
     }
@@ -308,8 +375,14 @@ impl World {
     fn check_records(&self, effects: &TransactionEffects) {
         let records: BTreeMap<_, _> = effects.records.iter().map(|r| (&r.key, &r.value)).collect();
         for (key, value) in records {
-            let Ok(Key::TransactionalId(id)) = schema::decode_key(key) else { panic!("{key:?}") };
-            let state = self.shard.entries.get(id.as_str()).map(|entry| &entry.state);
+            let Ok(Key::TransactionalId(id)) = schema::decode_key(key) else {
+                panic!("{key:?}")
+            };
+            let state = self
+                .shard
+                .entries
+                .get(id.as_str())
+                .map(|entry| &entry.state);
             let recorded = value.as_ref().map(|value| schema::decode(value).unwrap());
             assert_eq!(recorded.as_ref(), state, "{id}");
         }
@@ -331,7 +404,9 @@ impl World {
             let replayed = load(&self.config, log, self.now);
             let states = |shard: &TransactionShard| {
                 let entries = shard.entries.iter();
-                entries.map(|(id, entry)| (id.clone(), entry.state.clone())).collect::<Vec<_>>()
+                entries
+                    .map(|(id, entry)| (id.clone(), entry.state.clone()))
+                    .collect::<Vec<_>>()
             };
             assert_eq!(states(&replayed), states(&self.shard));
         }

@@ -14,8 +14,12 @@ use crate::{
 const NODE: NodeId = NodeId(1);
 
 fn run(image: &Image, operation: &Operation) -> (Image, Outcome) {
-    let (records, outcome) =
-        decide(image, operation, &crate::ControllerDefaults::default(), &SimRandom::new(1));
+    let (records, outcome) = decide(
+        image,
+        operation,
+        &crate::ControllerDefaults::default(),
+        &SimRandom::new(1),
+    );
     (image.apply(&records).0, outcome)
 }
 
@@ -44,7 +48,11 @@ fn topic(name: &str, id: u128, epochs: &[i32]) -> AdoptedTopic {
 }
 
 fn adopt(image: &Image, topics: Vec<AdoptedTopic>) -> (Image, Vec<Result<(), ControllerError>>) {
-    let operation = Operation::AdoptTopics { node: NODE, topics, next_producer_id: 5000 };
+    let operation = Operation::AdoptTopics {
+        node: NODE,
+        topics,
+        next_producer_id: 5000,
+    };
     match run(image, &operation) {
         (image, Outcome::TopicsAdopted(answers)) => (image, answers),
         other => panic!("{other:?}"),
@@ -57,13 +65,27 @@ fn adopted_topics_keep_id_epochs_and_configs() {
     assert_eq!(answers, [Ok(())]);
     let orders = image.topic("orders").unwrap();
     assert_eq!(orders.id, TopicId(Uuid::from_u128(7)));
-    let epochs: Vec<i32> = orders.partitions.iter().map(|found| found.leader_epoch.0).collect();
+    let epochs: Vec<i32> = orders
+        .partitions
+        .iter()
+        .map(|found| found.leader_epoch.0)
+        .collect();
     assert_eq!(epochs, [4, 9]);
-    assert!(orders.partitions.iter().all(|found| found.leader == Some(NODE)));
-    let configs = image.config(&ConfigResource::Topic("orders".to_owned())).unwrap();
+    assert!(
+        orders
+            .partitions
+            .iter()
+            .all(|found| found.leader == Some(NODE))
+    );
+    let configs = image
+        .config(&ConfigResource::Topic("orders".to_owned()))
+        .unwrap();
     assert_eq!(configs["retention.ms"], "5");
 
-    let ids = Operation::AllocateProducerIds { node: NODE, count: 10 };
+    let ids = Operation::AllocateProducerIds {
+        node: NODE,
+        count: 10,
+    };
     match run(&image, &ids).1 {
         Outcome::ProducerIds(Ok(block)) => assert_eq!(block.first, 5000),
         other => panic!("{other:?}"),

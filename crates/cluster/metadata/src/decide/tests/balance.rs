@@ -52,14 +52,22 @@ impl Farm {
     }
 
     fn join(&mut self, rack: &str) {
-        let node = self.cluster.image.brokers().last().map_or(1, |last| last.id.0 + 1);
+        let node = self
+            .cluster
+            .image
+            .brokers()
+            .last()
+            .map_or(1, |last| last.id.0 + 1);
         self.cluster.run(&Operation::RegisterBroker {
             node: NodeId(node),
             previous_epoch: None,
             incarnation: home(node),
             endpoints: vec![],
             rack: Some(rack.to_owned()),
-            directories: vec![Directory { id: home(node), path: String::new() }],
+            directories: vec![Directory {
+                id: home(node),
+                path: String::new(),
+            }],
             replaced_directories: vec![],
             fenced: false,
         });
@@ -67,7 +75,8 @@ impl Farm {
 
     fn create(&mut self, topic: NewTopic, bytes: u64) {
         let created = self.cluster.create(topic).unwrap();
-        self.sizes.extend((0..created.partitions).map(|number| ((created.id, number), bytes)));
+        self.sizes
+            .extend((0..created.partitions).map(|number| ((created.id, number), bytes)));
     }
 
     fn epoch(&self, node: i32) -> i64 {
@@ -82,18 +91,27 @@ impl Farm {
     }
 
     fn report(&mut self, node: i32, trouble: ReplicaProblem) -> Result<(), ControllerError> {
-        self.steer(PlacementCommand::ReportProblem(NodeId(node), self.epoch(node), trouble))
+        self.steer(PlacementCommand::ReportProblem(
+            NodeId(node),
+            self.epoch(node),
+            trouble,
+        ))
     }
 
     fn kill(&mut self, node: i32) {
-        self.cluster.run(&Operation::FenceBroker { node: NodeId(node), epoch: self.epoch(node) });
+        self.cluster.run(&Operation::FenceBroker {
+            node: NodeId(node),
+            epoch: self.epoch(node),
+        });
     }
 
     fn partitions(&self) -> Vec<((TopicId, i32), PartitionImage)> {
         let topics = self.cluster.image.topics();
         topics
             .flat_map(|topic| {
-                (0..).zip(&topic.partitions).map(|(number, it)| ((topic.id, number), it.clone()))
+                (0..)
+                    .zip(&topic.partitions)
+                    .map(|(number, it)| ((topic.id, number), it.clone()))
             })
             .collect()
     }
@@ -104,7 +122,12 @@ impl Farm {
         self.cluster
             .image
             .brokers()
-            .map(|broker| partitions.iter().map(|(id, it)| of(broker.id, self.sizes[id], it)).sum())
+            .map(|broker| {
+                partitions
+                    .iter()
+                    .map(|(id, it)| of(broker.id, self.sizes[id], it))
+                    .sum()
+            })
             .collect()
     }
 
@@ -123,20 +146,28 @@ impl Farm {
     fn plan(&self, evening: Option<Tolerance>) -> Plan {
         let image = &self.cluster.image;
         let sizes = Vec::from_iter(
-            self.sizes.iter().map(|((topic, number), bytes)| (*topic, vec![(*number, *bytes)])),
+            self.sizes
+                .iter()
+                .map(|((topic, number), bytes)| (*topic, vec![(*number, *bytes)])),
         );
-        let usage = image.brokers().zip(self.bytes()).filter(|(it, _)| !it.fenced).map(
-            |(broker, bytes)| {
+        let usage = image
+            .brokers()
+            .zip(self.bytes())
+            .filter(|(it, _)| !it.fenced)
+            .map(|(broker, bytes)| {
                 let free = DISK - bytes - self.foreign.get(&broker.id.0).unwrap_or(&0);
                 (
                     broker.id,
                     DiskReport {
-                        disks: vec![DiskUsage { id: home(broker.id.0), total: DISK, free }],
+                        disks: vec![DiskUsage {
+                            id: home(broker.id.0),
+                            total: DISK,
+                            free,
+                        }],
                         replica_sizes: sizes.clone(),
                     },
                 )
-            },
-        );
+            });
 
         plan(
             image,
@@ -152,11 +183,16 @@ impl Farm {
     }
 
     fn catch_up(&mut self) {
-        for ((topic, partition), now) in
-            self.partitions().into_iter().filter(|(_, it)| !it.is_fully_in_sync())
+        for ((topic, partition), now) in self
+            .partitions()
+            .into_iter()
+            .filter(|(_, it)| !it.is_fully_in_sync())
         {
             let Some(node) = now.leader else { continue };
-            let live = now.replicas.iter().filter(|node| self.cluster.image.is_alive(**node));
+            let live = now
+                .replicas
+                .iter()
+                .filter(|node| self.cluster.image.is_alive(**node));
             let isr = live.map(|node| (*node, self.epoch(node.0))).collect();
             let change = IsrChange {
                 topic,
@@ -179,11 +215,19 @@ impl Farm {
         for _ in 0..200 {
             let before = self.cluster.image.to_records();
             let moves = self
-                .plan(self.cluster.image.balancer_state().rebalance.map(|_| Tolerance::TIGHT))
+                .plan(
+                    self.cluster
+                        .image
+                        .balancer_state()
+                        .rebalance
+                        .map(|_| Tolerance::TIGHT),
+                )
                 .next_moves();
             self.moves += moves.len();
-            self.moved_bytes +=
-                moves.iter().map(|it| it.bytes * it.adding_replicas().count() as u64).sum::<u64>();
+            self.moved_bytes += moves
+                .iter()
+                .map(|it| it.bytes * it.adding_replicas().count() as u64)
+                .sum::<u64>();
             self.steer(if moves.is_empty() {
                 PlacementCommand::EndRebalance
             } else {
@@ -194,7 +238,10 @@ impl Farm {
             self.cluster.run(&Operation::Reconcile);
             for node in Vec::from_iter(self.cluster.image.brokers().map(|broker| broker.id)) {
                 let is_free = may_leave(&self.cluster.image, &ControllerDefaults::default(), node);
-                assert_eq!(self.steer(PlacementCommand::RemoveNode(node)).is_ok(), is_free);
+                assert_eq!(
+                    self.steer(PlacementCommand::RemoveNode(node)).is_ok(),
+                    is_free
+                );
             }
 
             if before == self.cluster.image.to_records() {
@@ -222,7 +269,13 @@ fn gap(figures: &[u64]) -> u64 {
 fn a_new_node_gets_its_share_and_nothing_else_moves() {
     let mut farm = Farm::new(&["", "", ""]);
     farm.create(spread("large", 24, 3), 100 * MIB);
-    farm.create(NewTopic { has_fixed_replication_factor: false, ..spread("empty", 48, 3) }, 0);
+    farm.create(
+        NewTopic {
+            has_fixed_replication_factor: false,
+            ..spread("empty", 48, 3)
+        },
+        0,
+    );
     farm.create(manual("chosen", &[(0, &[1, 2, 3])]), 0);
     farm.join("");
     farm.settle();
@@ -233,8 +286,14 @@ fn a_new_node_gets_its_share_and_nothing_else_moves() {
         farm.replicas(),
         farm.leaders()
     );
-    assert_eq!((farm.moved_bytes, farm.moves as u64), (farm.bytes()[3], farm.replicas()[3]));
-    assert_eq!(*farm.cluster.topic("chosen").partition(0).unwrap().replicas, [1, 2, 3].map(NodeId));
+    assert_eq!(
+        (farm.moved_bytes, farm.moves as u64),
+        (farm.bytes()[3], farm.replicas()[3])
+    );
+    assert_eq!(
+        *farm.cluster.topic("chosen").partition(0).unwrap().replicas,
+        [1, 2, 3].map(NodeId)
+    );
     assert_eq!(farm.cluster.image.balancer_state().rebalance, None);
 }
 
@@ -256,7 +315,9 @@ fn random_clusters_come_to_rest_keep_their_racks_and_stay_at_rest() {
             );
         }
 
-        farm.sizes.values_mut().for_each(|bytes| *bytes = below(4) << below(34));
+        farm.sizes
+            .values_mut()
+            .for_each(|bytes| *bytes = below(4) << below(34));
         let before = farm.racks();
         (0..=below(3)).for_each(|_| farm.join(rack()));
         farm.settle();
@@ -273,7 +334,9 @@ fn random_clusters_come_to_rest_keep_their_racks_and_stay_at_rest() {
         }
 
         assert_eq!(farm.plan(Some(Tolerance::TIGHT)).moves, [], "seed {seed}");
-        farm.sizes.values_mut().for_each(|bytes| *bytes += *bytes * below(5) / 100);
+        farm.sizes
+            .values_mut()
+            .for_each(|bytes| *bytes += *bytes * below(5) / 100);
         assert_eq!(
             farm.plan(Some(Tolerance::LOOSE)).moves,
             [],
@@ -287,7 +350,11 @@ fn a_node_leaves_after_its_replicas_and_only_if_the_others_suffice() {
     let mut farm = Farm::new(&["", "", "", ""]);
     farm.create(spread("t", 8, 3), MIB);
     farm.create(manual("chosen", &[(0, &[4])]), MIB);
-    farm.steer(PlacementCommand::SetServiceState(NodeId(4), ServiceState::Leaving)).unwrap();
+    farm.steer(PlacementCommand::SetServiceState(
+        NodeId(4),
+        ServiceState::Leaving,
+    ))
+    .unwrap();
     assert!(farm.steer(PlacementCommand::RemoveNode(NodeId(4))).is_err());
 
     farm.create(spread("later", 4, 3), 0);
@@ -295,15 +362,28 @@ fn a_node_leaves_after_its_replicas_and_only_if_the_others_suffice() {
     assert_eq!(farm.replicas().iter().sum::<u64>(), 37);
     assert!(farm.cluster.image.broker(NodeId(4)).is_none());
 
-    farm.steer(PlacementCommand::SetServiceState(NodeId(3), ServiceState::Leaving)).unwrap();
+    farm.steer(PlacementCommand::SetServiceState(
+        NodeId(3),
+        ServiceState::Leaving,
+    ))
+    .unwrap();
     let refused = farm
-        .steer(PlacementCommand::SetServiceState(NodeId(2), ServiceState::Leaving))
+        .steer(PlacementCommand::SetServiceState(
+            NodeId(2),
+            ServiceState::Leaving,
+        ))
         .unwrap_err();
-    assert!(refused.to_string().contains("min.insync.replicas"), "{refused}");
+    assert!(
+        refused.to_string().contains("min.insync.replicas"),
+        "{refused}"
+    );
 
     farm.kill(2);
     farm.settle();
-    assert!(farm.cluster.image.broker(NodeId(3)).is_some(), "node 1 alone takes no records");
+    assert!(
+        farm.cluster.image.broker(NodeId(3)).is_some(),
+        "node 1 alone takes no records"
+    );
 }
 
 #[test]
@@ -311,7 +391,11 @@ fn replicas_of_a_dead_node_are_rebuilt_unless_a_person_wants_them_there() {
     let mut farm = Farm::new(&["", "", "", "", "", ""]);
     farm.create(spread("t", 12, 3), MIB);
     farm.create(manual("chosen", &[(0, &[1, 2, 3])]), MIB);
-    farm.steer(PlacementCommand::SetServiceState(NodeId(2), ServiceState::Drained)).unwrap();
+    farm.steer(PlacementCommand::SetServiceState(
+        NodeId(2),
+        ServiceState::Drained,
+    ))
+    .unwrap();
 
     let before = farm.replicas();
     farm.kill(1);
@@ -343,9 +427,16 @@ fn a_full_node_sheds_only_what_it_must_and_does_not_get_it_back() {
     farm.foreign = (1..=4).map(|node| (node, DISK / 100 * 80)).collect();
     assert_eq!(farm.plan(None).moves, [], "no node has room");
     farm.foreign.retain(|node, _| *node == 1);
-    farm.steer(PlacementCommand::StartRebalance(RebalanceTrigger::Requested)).unwrap();
+    farm.steer(PlacementCommand::StartRebalance(
+        RebalanceTrigger::Requested,
+    ))
+    .unwrap();
     farm.settle();
-    assert!((4..=5).contains(&farm.replicas()[0]), "{:?}", farm.replicas());
+    assert!(
+        (4..=5).contains(&farm.replicas()[0]),
+        "{:?}",
+        farm.replicas()
+    );
 }
 
 #[test]
@@ -360,7 +451,11 @@ fn a_new_factor_is_reached_in_both_directions() {
     );
 
     for (factor, racks) in [(4, 3), (3, 3), (2, 2)] {
-        farm.steer(PlacementCommand::SetReplicationFactor("t".to_owned(), factor)).unwrap();
+        farm.steer(PlacementCommand::SetReplicationFactor(
+            "t".to_owned(),
+            factor,
+        ))
+        .unwrap();
         farm.settle();
         assert_eq!(
             (farm.replicas().iter().sum::<u64>(), farm.racks()),
@@ -370,7 +465,10 @@ fn a_new_factor_is_reached_in_both_directions() {
 
     for wrong in [0, 1, 5] {
         assert!(matches!(
-            farm.steer(PlacementCommand::SetReplicationFactor("t".to_owned(), wrong)),
+            farm.steer(PlacementCommand::SetReplicationFactor(
+                "t".to_owned(),
+                wrong
+            )),
             Err(ControllerError::InvalidReplicationFactor { .. })
         ));
     }
@@ -380,15 +478,28 @@ fn a_new_factor_is_reached_in_both_directions() {
 fn the_least_reluctant_replica_leads() {
     let mut farm = Farm::new(&["", "", ""]);
     farm.create(spread("t", 6, 3), MIB);
-    farm.steer(PlacementCommand::SetServiceState(NodeId(1), ServiceState::Drained)).unwrap();
-    farm.report(2, ReplicaProblem::UnwritableDirectories(vec![home(2)])).unwrap();
+    farm.steer(PlacementCommand::SetServiceState(
+        NodeId(1),
+        ServiceState::Drained,
+    ))
+    .unwrap();
+    farm.report(2, ReplicaProblem::UnwritableDirectories(vec![home(2)]))
+        .unwrap();
     assert_eq!(farm.leaders(), [0, 0, 6]);
 
     farm.kill(3);
     assert_eq!(farm.leaders(), [6, 0, 0]);
-    farm.cluster.run(&Operation::UnfenceBroker { node: NodeId(3), epoch: farm.epoch(3) });
-    farm.steer(PlacementCommand::SetServiceState(NodeId(1), ServiceState::Serving)).unwrap();
-    farm.report(2, ReplicaProblem::UnwritableDirectories(vec![])).unwrap();
+    farm.cluster.run(&Operation::UnfenceBroker {
+        node: NodeId(3),
+        epoch: farm.epoch(3),
+    });
+    farm.steer(PlacementCommand::SetServiceState(
+        NodeId(1),
+        ServiceState::Serving,
+    ))
+    .unwrap();
+    farm.report(2, ReplicaProblem::UnwritableDirectories(vec![]))
+        .unwrap();
     farm.settle();
     assert_eq!(farm.leaders(), [2, 2, 2]);
 }
@@ -401,14 +512,21 @@ fn replicas_in_trouble_leave_only_while_the_others_can_commit() {
     for node in [1, 2, 3] {
         farm.report(
             node,
-            ReplicaProblem::Stuck(vec![PartitionAtEpoch { topic, partition: 0, leader_epoch: 0 }]),
+            ReplicaProblem::Stuck(vec![PartitionAtEpoch {
+                topic,
+                partition: 0,
+                leader_epoch: 0,
+            }]),
         )
         .unwrap();
     }
 
     assert_eq!(*farm.partitions()[0].1.isr, [1, 3].map(NodeId));
-    let damaged =
-        ReplicaProblem::Damaged { topic, partition: 0, intact: (NodeId(3), farm.epoch(3)) };
+    let damaged = ReplicaProblem::Damaged {
+        topic,
+        partition: 0,
+        intact: (NodeId(3), farm.epoch(3)),
+    };
     assert!(farm.report(1, damaged.clone()).is_err());
 
     farm.catch_up();
@@ -416,7 +534,10 @@ fn replicas_in_trouble_leave_only_while_the_others_can_commit() {
     assert_eq!(farm.replicas(), [0, 1, 1]);
 
     farm.settle();
-    assert_eq!((farm.replicas(), farm.leaders()), (vec![1, 1, 1], vec![1, 0, 0]));
+    assert_eq!(
+        (farm.replicas(), farm.leaders()),
+        (vec![1, 1, 1], vec![1, 0, 0])
+    );
 }
 
 #[test]
@@ -430,9 +551,15 @@ fn a_damaged_eligible_replica_stays_while_only_one_other_is_in_sync() {
     assert_eq!(*partition.isr, [NodeId(1)]);
     assert!(partition.isr_and_elr().any(|node| node == NodeId(2)));
 
-    let damaged =
-        ReplicaProblem::Damaged { topic, partition: 0, intact: (NodeId(1), farm.epoch(1)) };
-    assert!(farm.report(2, damaged).is_err(), "one copy of the committed records is left");
+    let damaged = ReplicaProblem::Damaged {
+        topic,
+        partition: 0,
+        intact: (NodeId(1), farm.epoch(1)),
+    };
+    assert!(
+        farm.report(2, damaged).is_err(),
+        "one copy of the committed records is left"
+    );
 }
 
 #[test]
@@ -441,12 +568,14 @@ fn a_damaged_replica_gives_up_the_lead_and_goes_first() {
     farm.create(manual("t", &[(0, &[1, 2, 3])]), MIB);
     let topic = farm.cluster.topic("t").id;
     for node in [1, 3] {
-        farm.report(node, ReplicaProblem::Unrepaired(vec![(topic, 0)])).unwrap();
+        farm.report(node, ReplicaProblem::Unrepaired(vec![(topic, 0)]))
+            .unwrap();
     }
 
     farm.settle();
     assert_eq!(farm.leaders(), [0, 1, 0]);
-    farm.steer(PlacementCommand::SetReplicationFactor("t".to_owned(), 1)).unwrap();
+    farm.steer(PlacementCommand::SetReplicationFactor("t".to_owned(), 1))
+        .unwrap();
     farm.settle();
     assert_eq!(farm.replicas(), [0, 1, 0]);
 }
@@ -456,19 +585,30 @@ fn a_move_ends_although_the_replica_that_was_to_stay_is_lost() {
     for is_removed in [false, true] {
         let mut farm = Farm::new(&["", "", "", "", ""]);
         farm.create(manual("t", &[(0, &[4, 5])]), MIB);
-        farm.steer(PlacementCommand::SetReplicationFactor("t".to_owned(), 2)).unwrap();
-        farm.steer(PlacementCommand::SetServiceState(NodeId(4), ServiceState::Leaving)).unwrap();
-        farm.steer(PlacementCommand::Move(farm.plan(None).moves)).unwrap();
+        farm.steer(PlacementCommand::SetReplicationFactor("t".to_owned(), 2))
+            .unwrap();
+        farm.steer(PlacementCommand::SetServiceState(
+            NodeId(4),
+            ServiceState::Leaving,
+        ))
+        .unwrap();
+        farm.steer(PlacementCommand::Move(farm.plan(None).moves))
+            .unwrap();
         farm.kill(5);
 
         if is_removed {
-            farm.cluster.run(&Operation::UnregisterBroker { node: NodeId(5) });
+            farm.cluster
+                .run(&Operation::UnregisterBroker { node: NodeId(5) });
         } else {
             farm.dead.insert(NodeId(5));
         }
 
         farm.settle();
-        assert_eq!(farm.replicas()[..3].iter().sum::<u64>(), 2, "removed: {is_removed}");
+        assert_eq!(
+            farm.replicas()[..3].iter().sum::<u64>(),
+            2,
+            "removed: {is_removed}"
+        );
         assert!(farm.cluster.image.broker(NodeId(4)).is_none());
     }
 }
@@ -478,16 +618,36 @@ fn a_removal_neither_fills_a_disk_nor_leaves_one_of_two_copies() {
     let mut farm = Farm::new(&["", "", ""]);
     farm.create(manual("t", &[(0, &[3])]), DISK / 10);
     farm.foreign = [1, 2].map(|node| (node, DISK / 100 * 78)).into();
-    farm.steer(PlacementCommand::SetServiceState(NodeId(3), ServiceState::Leaving)).unwrap();
-    assert_eq!((farm.plan(None).moves, farm.plan(None).blocked), (vec![], 1));
+    farm.steer(PlacementCommand::SetServiceState(
+        NodeId(3),
+        ServiceState::Leaving,
+    ))
+    .unwrap();
+    assert_eq!(
+        (farm.plan(None).moves, farm.plan(None).blocked),
+        (vec![], 1)
+    );
 
     let mut farm = Farm::new(&["", "", ""]);
-    farm.create(NewTopic { has_fixed_replication_factor: false, ..spread("t", 1, 3) }, MIB);
-    farm.steer(PlacementCommand::SetServiceState(NodeId(2), ServiceState::Leaving)).unwrap();
+    farm.create(
+        NewTopic {
+            has_fixed_replication_factor: false,
+            ..spread("t", 1, 3)
+        },
+        MIB,
+    );
+    farm.steer(PlacementCommand::SetServiceState(
+        NodeId(2),
+        ServiceState::Leaving,
+    ))
+    .unwrap();
     assert_eq!(farm.plan(None).blocked, 0);
     farm.kill(3);
     farm.settle();
-    assert_eq!((farm.replicas(), farm.plan(None).blocked), (vec![1, 1, 1], 1));
+    assert_eq!(
+        (farm.replicas(), farm.plan(None).blocked),
+        (vec![1, 1, 1], 1)
+    );
 }
 
 #[test]
@@ -495,8 +655,13 @@ fn a_new_factor_can_be_taken_back_before_the_copy_ends() {
     let mut farm = Farm::new(&["", ""]);
     farm.create(spread("t", 1, 1), MIB);
     for factor in [2, 1] {
-        farm.steer(PlacementCommand::SetReplicationFactor("t".to_owned(), factor)).unwrap();
-        farm.steer(PlacementCommand::Move(farm.plan(None).moves)).unwrap();
+        farm.steer(PlacementCommand::SetReplicationFactor(
+            "t".to_owned(),
+            factor,
+        ))
+        .unwrap();
+        farm.steer(PlacementCommand::Move(farm.plan(None).moves))
+            .unwrap();
         assert_eq!(farm.replicas().iter().sum::<u64>(), u64::from(factor));
     }
 }
@@ -508,13 +673,27 @@ fn a_demoted_node_leaves_only_the_in_sync_sets_that_can_spare_it() {
     farm.create(manual("two", &[(0, &[1, 2])]), MIB);
     farm.create(manual("three", &[(0, &[1, 2, 3])]), MIB);
     let configs = strings(&[("min.insync.replicas", "3")]);
-    farm.create(NewTopic { configs, ..manual("strict", &[(0, &[1, 2, 3])]) }, MIB);
+    farm.create(
+        NewTopic {
+            configs,
+            ..manual("strict", &[(0, &[1, 2, 3])])
+        },
+        MIB,
+    );
 
-    farm.steer(PlacementCommand::Demote(NodeId(1), Some(crate::Symptom::SlowDisk))).unwrap();
+    farm.steer(PlacementCommand::Demote(
+        NodeId(1),
+        Some(crate::Symptom::SlowDisk),
+    ))
+    .unwrap();
     farm.cluster.run(&Operation::Reconcile);
     farm.cluster.run(&Operation::Reconcile);
-    for (name, leader, in_sync) in [("one", 1, 1), ("two", 2, 2), ("three", 2, 2), ("strict", 2, 3)]
-    {
+    for (name, leader, in_sync) in [
+        ("one", 1, 1),
+        ("two", 2, 2),
+        ("three", 2, 2),
+        ("strict", 2, 3),
+    ] {
         let partition = farm.cluster.topic(name).partition(0).unwrap().clone();
         assert_eq!(
             (partition.leader, partition.isr.len()),
@@ -523,7 +702,8 @@ fn a_demoted_node_leaves_only_the_in_sync_sets_that_can_spare_it() {
         );
     }
 
-    farm.steer(PlacementCommand::Demote(NodeId(1), None)).unwrap();
+    farm.steer(PlacementCommand::Demote(NodeId(1), None))
+        .unwrap();
     farm.settle();
     assert_eq!(farm.leaders(), [4, 0, 0]);
 }
@@ -539,11 +719,18 @@ fn a_demoted_node_stays_in_sync_beside_a_drained_one_and_with_two_racks() {
         let mut farm = Farm::new(&racks);
         farm.create(manual("t", &[(0, &[1, 2, 3])]), MIB);
         if is_one_drained {
-            farm.steer(PlacementCommand::SetServiceState(NodeId(4), ServiceState::Drained))
-                .unwrap();
+            farm.steer(PlacementCommand::SetServiceState(
+                NodeId(4),
+                ServiceState::Drained,
+            ))
+            .unwrap();
         }
 
-        farm.steer(PlacementCommand::Demote(NodeId(1), Some(crate::Symptom::SlowDisk))).unwrap();
+        farm.steer(PlacementCommand::Demote(
+            NodeId(1),
+            Some(crate::Symptom::SlowDisk),
+        ))
+        .unwrap();
         farm.cluster.run(&Operation::Reconcile);
         farm.cluster.run(&Operation::Reconcile);
         let partition = farm.cluster.topic("t").partition(0).unwrap().clone();

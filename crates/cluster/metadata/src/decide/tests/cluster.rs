@@ -21,7 +21,12 @@ impl Cluster {
 
     /// All replicas catch up, and their leaders report it.
     fn catch_up(&mut self) {
-        for node in self.image.brokers().map(|broker| broker.id).collect::<Vec<_>>() {
+        for node in self
+            .image
+            .brokers()
+            .map(|broker| broker.id)
+            .collect::<Vec<_>>()
+        {
             let mut changes = Vec::new();
             for topic in self.image.topics() {
                 for (number, now) in (0..).zip(&topic.partitions) {
@@ -42,8 +47,14 @@ impl Cluster {
             }
 
             let broker_epoch = self.image.broker(node).unwrap().epoch;
-            let outcome = self.run(&Operation::AlterPartitions { node, broker_epoch, changes });
-            let Outcome::PartitionsAltered(results) = outcome else { panic!("{outcome:?}") };
+            let outcome = self.run(&Operation::AlterPartitions {
+                node,
+                broker_epoch,
+                changes,
+            });
+            let Outcome::PartitionsAltered(results) = outcome else {
+                panic!("{outcome:?}")
+            };
             assert!(results.iter().all(Result::is_ok), "{results:?}");
         }
     }
@@ -71,10 +82,14 @@ impl Cluster {
         partitions: Option<Vec<(TopicId, i32)>>,
         unclean: bool,
     ) -> Vec<(i32, Result<(), ControllerError>)> {
-        match self.run(&Operation::ElectLeaders { partitions, unclean }) {
-            Outcome::LeadersElected(all) => {
-                all.into_iter().map(|(_, number, result)| (number, result)).collect()
-            }
+        match self.run(&Operation::ElectLeaders {
+            partitions,
+            unclean,
+        }) {
+            Outcome::LeadersElected(all) => all
+                .into_iter()
+                .map(|(_, number, result)| (number, result))
+                .collect(),
             other => panic!("{other:?}"),
         }
     }
@@ -89,9 +104,14 @@ impl Cluster {
     fn leads(&self) -> Vec<usize> {
         let leaders = |node| {
             let partitions = self.image.topics().flat_map(|topic| &topic.partitions);
-            partitions.filter(|partition| partition.leader == Some(node)).count()
+            partitions
+                .filter(|partition| partition.leader == Some(node))
+                .count()
         };
-        self.image.brokers().map(|broker| leaders(broker.id)).collect()
+        self.image
+            .brokers()
+            .map(|broker| leaders(broker.id))
+            .collect()
     }
 }
 
@@ -141,7 +161,9 @@ fn delayed_registration_is_refused() {
     let first = cluster.image.broker(node).unwrap().epoch;
     let older = registration(Some(first), 50);
     let newer = registration(Some(first), 51);
-    let Outcome::BrokerRegistered(Ok(current)) = cluster.run(&newer) else { panic!() };
+    let Outcome::BrokerRegistered(Ok(current)) = cluster.run(&newer) else {
+        panic!()
+    };
     assert_eq!(
         cluster.run(&older),
         Outcome::BrokerRegistered(Err(ControllerError::StaleBrokerEpoch {
@@ -150,7 +172,11 @@ fn delayed_registration_is_refused() {
             current
         }))
     );
-    assert_eq!(cluster.run(&newer), Outcome::BrokerRegistered(Ok(current)), "sent twice");
+    assert_eq!(
+        cluster.run(&newer),
+        Outcome::BrokerRegistered(Ok(current)),
+        "sent twice"
+    );
 
     cluster.run(&Operation::UnregisterBroker { node });
     assert_eq!(
@@ -164,7 +190,12 @@ fn delayed_registration_is_refused() {
 fn replica_that_lost_its_data_leaves_the_isr() {
     let mut cluster = with_directories();
     let configs = strings(&[("min.insync.replicas", "1")]);
-    cluster.create(NewTopic { configs, ..manual("t", &[(0, &[1, 2, 3])]) }).unwrap();
+    cluster
+        .create(NewTopic {
+            configs,
+            ..manual("t", &[(0, &[1, 2, 3])])
+        })
+        .unwrap();
     cluster.create(manual("single", &[(0, &[1])])).unwrap();
     cluster.fence(3);
     cluster.fence(2);
@@ -174,11 +205,21 @@ fn replica_that_lost_its_data_leaves_the_isr() {
     cluster.unfence(2);
     assert_eq!(cluster.leader_and_isr(), (-1, vec![]));
     let single = cluster.topic("single").partition(0).unwrap();
-    assert_eq!((single.leader, &*single.isr), (Some(NodeId(1)), &[NodeId(1)][..]), "starts empty");
+    assert_eq!(
+        (single.leader, &*single.isr),
+        (Some(NodeId(1)), &[NodeId(1)][..]),
+        "starts empty"
+    );
 
     let all = |result| vec![(0, result)];
-    assert_eq!(cluster.elect(None, false), all(Err(ControllerError::PreferredLeaderNotAvailable)));
-    assert_eq!(cluster.elect(None, true), all(Err(ControllerError::EligibleLeadersNotAvailable)));
+    assert_eq!(
+        cluster.elect(None, false),
+        all(Err(ControllerError::PreferredLeaderNotAvailable))
+    );
+    assert_eq!(
+        cluster.elect(None, true),
+        all(Err(ControllerError::EligibleLeadersNotAvailable))
+    );
 }
 
 /// A replica also loses its data if its directory is not listed any more. What was in it starts again in the home
@@ -189,35 +230,60 @@ fn directory_that_is_not_listed_any_more_is_lost() {
     cluster.fence(1);
     cluster.register_with(1, 50, false, &[1, 11], &[]).unwrap();
     let loads = vec![(Uuid::from_u128(11), 0)];
-    let directories = Some(DirectoryLoads { node: NodeId(1), loads });
+    let directories = Some(DirectoryLoads {
+        node: NodeId(1),
+        loads,
+    });
     let topics = vec![manual("t", &[(0, &[1, 2, 3])])];
-    cluster.run(&Operation::CreateTopics { topics, directories });
-    assert_eq!(cluster.topic("t").directory(0, NodeId(1)), Some(Uuid::from_u128(11)));
+    cluster.run(&Operation::CreateTopics {
+        topics,
+        directories,
+    });
+    assert_eq!(
+        cluster.topic("t").directory(0, NodeId(1)),
+        Some(Uuid::from_u128(11))
+    );
 
     cluster.register_with(1, 51, false, &[1], &[]).unwrap();
     assert_eq!(cluster.leader_and_isr(), (2, vec![2, 3]));
-    assert_eq!(cluster.topic("t").directory(0, NodeId(1)), Some(Uuid::from_u128(1)));
+    assert_eq!(
+        cluster.topic("t").directory(0, NodeId(1)),
+        Some(Uuid::from_u128(1))
+    );
 }
 
 #[test]
 fn elections_on_request() {
     let mut cluster = Cluster::new(3);
-    let id = cluster.create(manual("t", &[(0, &[1, 2]), (1, &[2, 3])])).unwrap().id;
+    let id = cluster
+        .create(manual("t", &[(0, &[1, 2]), (1, &[2, 3])]))
+        .unwrap()
+        .id;
     cluster.fence(1);
     cluster.unfence(1);
     assert_eq!(cluster.leader_and_isr(), (2, vec![2]));
 
     let unavailable = Err(ControllerError::PreferredLeaderNotAvailable);
-    assert_eq!(cluster.elect(None, false), [(0, unavailable)], "only those that need one");
+    assert_eq!(
+        cluster.elect(None, false),
+        [(0, unavailable)],
+        "only those that need one"
+    );
     cluster.catch_up();
     let unknown = TopicId(Uuid::from_u128(9));
     assert_eq!(
-        cluster.elect(Some(vec![(id, 0), (id, 1), (id, 0), (id, 7), (unknown, 0)]), false),
+        cluster.elect(
+            Some(vec![(id, 0), (id, 1), (id, 0), (id, 7), (unknown, 0)]),
+            false
+        ),
         [
             (0, Ok(())),
             (1, Err(ControllerError::ElectionNotNeeded)),
             (0, Err(ControllerError::ElectionNotNeeded)),
-            (7, Err(ControllerError::UnknownPartition { id, partition: 7 })),
+            (
+                7,
+                Err(ControllerError::UnknownPartition { id, partition: 7 })
+            ),
             (0, Err(ControllerError::UnknownTopicId { id: unknown })),
         ]
     );
@@ -226,12 +292,19 @@ fn elections_on_request() {
     // Nobody is left for partition 0. Broker 3 is still alive, and leads partition 1.
     cluster.fence(1);
     cluster.fence(2);
-    assert_eq!(cluster.elect(None, true), [(0, Err(ControllerError::EligibleLeadersNotAvailable))]);
+    assert_eq!(
+        cluster.elect(None, true),
+        [(0, Err(ControllerError::EligibleLeadersNotAvailable))]
+    );
 
     cluster.unfence(1);
     assert_eq!(cluster.leader_and_isr(), (-1, vec![2]));
     let refused = Err(ControllerError::EligibleLeadersNotAvailable);
-    assert_eq!(cluster.elect(None, true), [(0, refused)], "that needs a comparison of the logs");
+    assert_eq!(
+        cluster.elect(None, true),
+        [(0, refused)],
+        "that needs a comparison of the logs"
+    );
 }
 
 #[test]
@@ -239,14 +312,23 @@ fn topic_may_allow_unclean_elections() {
     const KEY: &str = "unclean.leader.election.enable";
     let check = |topic: &[(&str, &str)], default: &[(&str, &str)], allowed: bool| {
         let mut cluster = Cluster::new(2);
-        let new = NewTopic { configs: strings(topic), ..manual("t", &[(0, &[1, 2])]) };
+        let new = NewTopic {
+            configs: strings(topic),
+            ..manual("t", &[(0, &[1, 2])])
+        };
         cluster.create(new).unwrap();
         let change = ConfigChange::Replace(strings(default));
-        cluster.alter(ConfigResource::ClusterDefault, change).unwrap();
+        cluster
+            .alter(ConfigResource::ClusterDefault, change)
+            .unwrap();
         cluster.fence(2);
         cluster.unfence(2);
         cluster.fence(1);
-        assert_eq!(cluster.leader_and_isr(), (-1, vec![1]), "that needs a comparison of the logs");
+        assert_eq!(
+            cluster.leader_and_isr(),
+            (-1, vec![1]),
+            "that needs a comparison of the logs"
+        );
         let allows =
             crate::ControllerDefaults::default().allows_unclean(&cluster.image, cluster.topic("t"));
         assert_eq!(allows, allowed, "{topic:?} {default:?}");
@@ -268,7 +350,9 @@ fn topics_spread_over_new_brokers() {
     };
     cluster.create(free("large", 5_000)).unwrap();
     for number in 0..60 {
-        cluster.create(free(&format!("small-{number}"), 1 + number % 4)).unwrap();
+        cluster
+            .create(free(&format!("small-{number}"), 1 + number % 4))
+            .unwrap();
     }
     cluster.create(spread("fixed", 4, 1)).unwrap();
     assert_eq!(cluster.tend(), 0, "a single broker has nothing to share");
@@ -278,24 +362,45 @@ fn topics_spread_over_new_brokers() {
     assert!(rounds <= 8, "{rounds} operations");
     for topic in cluster.image.topics() {
         for partition in &topic.partitions {
-            let wanted = if topic.has_fixed_replication_factor { 1 } else { 3 };
-            assert_eq!((partition.replicas.len(), partition.isr.len()), (wanted, wanted));
+            let wanted = if topic.has_fixed_replication_factor {
+                1
+            } else {
+                3
+            };
+            assert_eq!(
+                (partition.replicas.len(), partition.isr.len()),
+                (wanted, wanted)
+            );
         }
     }
     let leads = cluster.leads();
     assert_eq!(leads.iter().sum::<usize>(), 5_154);
-    assert!(leads.iter().all(|led| (1_690..1_760).contains(led)), "{leads:?}");
+    assert!(
+        leads.iter().all(|led| (1_690..1_760).contains(led)),
+        "{leads:?}"
+    );
 
     // A restart moves leaders away and back, and nothing else.
-    let before: Vec<NodeList> =
-        cluster.topic("large").partitions.iter().map(|now| now.replicas.clone()).collect();
+    let before: Vec<NodeList> = cluster
+        .topic("large")
+        .partitions
+        .iter()
+        .map(|now| now.replicas.clone())
+        .collect();
     cluster.fence(3);
     cluster.tend();
     assert_eq!(cluster.leads()[2], 0);
     cluster.unfence(3);
     cluster.tend();
     assert_eq!(cluster.leads(), leads);
-    assert!(cluster.topic("large").partitions.iter().map(|now| &now.replicas).eq(&before));
+    assert!(
+        cluster
+            .topic("large")
+            .partitions
+            .iter()
+            .map(|now| &now.replicas)
+            .eq(&before)
+    );
 
     // A broker that was removed is replaced by the next one.
     cluster.run(&Operation::UnregisterBroker { node: NodeId(3) });
@@ -306,7 +411,10 @@ fn topics_spread_over_new_brokers() {
     });
     assert!(replaced);
     let leads = cluster.leads();
-    assert!(leads.iter().all(|led| (1_690..1_760).contains(led)), "{leads:?}");
+    assert!(
+        leads.iter().all(|led| (1_690..1_760).contains(led)),
+        "{leads:?}"
+    );
 }
 
 #[test]
@@ -326,7 +434,10 @@ fn added_replicas_go_to_other_racks_and_idle_brokers() {
         assert!(matches!(outcome, Outcome::BrokerRegistered(Ok(_))));
         if node == 1 {
             cluster
-                .create(NewTopic { has_fixed_replication_factor: false, ..spread("t", 60, 1) })
+                .create(NewTopic {
+                    has_fixed_replication_factor: false,
+                    ..spread("t", 60, 1)
+                })
                 .unwrap();
         }
     };
@@ -340,8 +451,15 @@ fn added_replicas_go_to_other_racks_and_idle_brokers() {
     for partition in &cluster.topic("t").partitions {
         let rack = |node: &NodeId| cluster.image.broker(*node).unwrap().rack.clone();
         let racks: std::collections::BTreeSet<_> = partition.replicas.iter().map(rack).collect();
-        assert_eq!((partition.replicas.len(), racks.len()), (3, 3), "{partition:?}");
-        partition.replicas.iter().for_each(|node| replicas[usize::try_from(node.0).unwrap()] += 1);
+        assert_eq!(
+            (partition.replicas.len(), racks.len()),
+            (3, 3),
+            "{partition:?}"
+        );
+        partition
+            .replicas
+            .iter()
+            .for_each(|node| replicas[usize::try_from(node.0).unwrap()] += 1);
     }
     assert_eq!(replicas, [0, 60, 0, 30, 30, 30, 30]);
 }
@@ -361,7 +479,11 @@ fn topics_without_a_fixed_factor_get_three_replicas_and_more_only_on_live_broker
 
     cluster.fence(3);
     cluster.fence(4);
-    assert_eq!(factor(&mut cluster, free("d", 4)), 3, "with two, one disk could acknowledge alone");
+    assert_eq!(
+        factor(&mut cluster, free("d", 4)),
+        3,
+        "with two, one disk could acknowledge alone"
+    );
     assert_eq!(cluster.topic("d").partition(0).unwrap().isr.len(), 2);
 
     // As in Kafka, a broker that is down counts for a number that the client names.
@@ -369,7 +491,11 @@ fn topics_without_a_fixed_factor_get_three_replicas_and_more_only_on_live_broker
     assert!(cluster.create(spread("f", 2, 5)).is_err());
     assert!(cluster.create(free("e", 0)).is_err());
 
-    let to = |name: &str| NewPartitions { name: name.to_owned(), total: 3, assignments: None };
+    let to = |name: &str| NewPartitions {
+        name: name.to_owned(),
+        total: 3,
+        assignments: None,
+    };
     cluster.grow(to("a")).unwrap();
     assert_eq!(cluster.topic("a").partition(2).unwrap().replicas.len(), 3);
 
@@ -393,7 +519,12 @@ fn small_topics_are_led_by_different_brokers() {
 #[test]
 fn a_partition_gets_its_third_replica_only_when_two_are_in_sync() {
     let mut cluster = Cluster::new(1);
-    cluster.create(NewTopic { has_fixed_replication_factor: false, ..spread("t", 1, 1) }).unwrap();
+    cluster
+        .create(NewTopic {
+            has_fixed_replication_factor: false,
+            ..spread("t", 1, 1)
+        })
+        .unwrap();
     let replicas = |cluster: &mut Cluster| {
         cluster.run(&Operation::Reconcile);
         cluster
@@ -409,11 +540,25 @@ fn a_partition_gets_its_third_replica_only_when_two_are_in_sync() {
     let second = cluster.register(2, 2, false).unwrap();
     cluster.register(3, 3, false).unwrap();
     assert_eq!(replicas(&mut cluster), [1, 2]);
-    assert_eq!(replicas(&mut cluster), [1, 2], "with three, one in sync would refuse acks=all");
+    assert_eq!(
+        replicas(&mut cluster),
+        [1, 2],
+        "with three, one in sync would refuse acks=all"
+    );
 
-    cluster.run(&Operation::FenceBroker { node: NodeId(2), epoch: second });
-    assert_eq!(replicas(&mut cluster), [1, 3], "the second one died while it copied");
-    cluster.run(&Operation::UnfenceBroker { node: NodeId(2), epoch: second });
+    cluster.run(&Operation::FenceBroker {
+        node: NodeId(2),
+        epoch: second,
+    });
+    assert_eq!(
+        replicas(&mut cluster),
+        [1, 3],
+        "the second one died while it copied"
+    );
+    cluster.run(&Operation::UnfenceBroker {
+        node: NodeId(2),
+        epoch: second,
+    });
     cluster.tend();
     assert_eq!(cluster.topic("t").partition(0).unwrap().isr.len(), 3);
 }
@@ -423,16 +568,30 @@ fn an_unclean_election_of_a_crashed_replica_leaves_the_second_eligible() {
     let mut cluster = Cluster::new(3);
     cluster.run(&Operation::Upgrade(Level::NEWEST));
     let configs = strings(&[("min.insync.replicas", "2")]);
-    let topic = cluster.create(NewTopic { configs, ..manual("t", &[(0, &[1, 2, 3])]) }).unwrap().id;
+    let topic = cluster
+        .create(NewTopic {
+            configs,
+            ..manual("t", &[(0, &[1, 2, 3])])
+        })
+        .unwrap()
+        .id;
     for node in [3, 2, 1].map(NodeId) {
         let previous = cluster.image.broker(node).map(|it| it.epoch);
         let loss = DataLossReport::Crash { is_relaxed: false };
-        cluster.run(&Operation::ReportLoss { node, previous_epoch: previous, loss });
+        cluster.run(&Operation::ReportLoss {
+            node,
+            previous_epoch: previous,
+            loss,
+        });
     }
     cluster.unfence(1);
 
     let leader_epoch = cluster.topic("t").partition(0).unwrap().leader_epoch.0;
-    let of = PartitionAtEpoch { topic, partition: 0, leader_epoch };
+    let of = PartitionAtEpoch {
+        topic,
+        partition: 0,
+        leader_epoch,
+    };
     let choice = ForcedLeader {
         partition: of,
         leader: Some(NodeId(1)),
@@ -443,7 +602,16 @@ fn an_unclean_election_of_a_crashed_replica_leaves_the_second_eligible() {
     cluster.run(&Operation::ForceLeaders(vec![choice]));
 
     let partition = cluster.topic("t").partition(0).unwrap();
-    assert_eq!(partition.election_state.unclean_epoch(), partition.leader_epoch);
-    assert_eq!(partition.election_state.last_loss_epoch(), partition.leader_epoch);
-    assert_eq!(Vec::from_iter(partition.isr_and_elr()), [NodeId(1), NodeId(2)]);
+    assert_eq!(
+        partition.election_state.unclean_epoch(),
+        partition.leader_epoch
+    );
+    assert_eq!(
+        partition.election_state.last_loss_epoch(),
+        partition.leader_epoch
+    );
+    assert_eq!(
+        Vec::from_iter(partition.isr_and_elr()),
+        [NodeId(1), NodeId(2)]
+    );
 }

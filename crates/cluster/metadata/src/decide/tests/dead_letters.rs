@@ -6,8 +6,11 @@ use super::*;
 use crate::topology::{Name, Policy, PolicyScope, QueueDeclaration, TopologyRequest};
 
 fn change(cluster: &mut Cluster, request: TopologyRequest) {
-    let outcome =
-        cluster.run(&Operation::ChangeTopology { request, directories: None, author: None });
+    let outcome = cluster.run(&Operation::ChangeTopology {
+        request,
+        directories: None,
+        author: None,
+    });
     assert_eq!(outcome, Outcome::TopologyChanged(Ok(())));
 }
 
@@ -26,7 +29,12 @@ fn declare_jobs(cluster: &mut Cluster) -> TopicId {
     let topic = Box::new(spread("jobs", 1, 1));
     change(
         cluster,
-        TopologyRequest::DeclareQueue { declaration: declared, id: 1, topic, may_adopt: false },
+        TopologyRequest::DeclareQueue {
+            declaration: declared,
+            id: 1,
+            topic,
+            may_adopt: false,
+        },
     );
     cluster.topic("jobs").id
 }
@@ -40,13 +48,27 @@ fn end_policy(cluster: &mut Cluster, topic: TopicId, end: i64) -> TopologyReques
         .table()
         .normalized();
     let pattern = "jobs".to_owned().into();
-    let policy =
-        Policy { name: name.clone(), pattern, scope: PolicyScope::All, priority: 0, definition };
+    let policy = Policy {
+        name: name.clone(),
+        pattern,
+        scope: PolicyScope::All,
+        priority: 0,
+        definition,
+    };
     change(cluster, TopologyRequest::SetPolicy(policy));
     change(cluster, TopologyRequest::DeletePolicy(name));
 
-    let provisional = cluster.image.topology().provisional_dead_letters_end(topic, 0).unwrap();
-    TopologyRequest::RetainDeadLetters { topic, partition: 0, provisional, end }
+    let provisional = cluster
+        .image
+        .topology()
+        .provisional_dead_letters_end(topic, 0)
+        .unwrap();
+    TopologyRequest::RetainDeadLetters {
+        topic,
+        partition: 0,
+        provisional,
+        end,
+    }
 }
 
 #[test]
@@ -60,5 +82,8 @@ fn a_delayed_request_does_not_end_the_guarantee_of_a_later_policy() {
     for request in [delayed.clone(), current, delayed] {
         change(&mut cluster, request);
     }
-    assert_eq!(cluster.image.topology().retained_dead_letters_end(topic, 0), 9);
+    assert_eq!(
+        cluster.image.topology().retained_dead_letters_end(topic, 0),
+        9
+    );
 }

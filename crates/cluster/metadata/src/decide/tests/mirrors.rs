@@ -9,8 +9,10 @@ use crate::mirrors::{
 };
 
 fn change(cluster: &mut Cluster, change: MirrorChange) -> bool {
-    cluster.run(&Operation::Mirror(MirrorOperation::Change("m".to_owned(), change)))
-        == Outcome::Noted(Ok(()))
+    cluster.run(&Operation::Mirror(MirrorOperation::Change(
+        "m".to_owned(),
+        change,
+    ))) == Outcome::Noted(Ok(()))
 }
 
 fn state(cluster: &Cluster) -> (PartitionAtEpoch, MirrorPhase) {
@@ -20,11 +22,17 @@ fn state(cluster: &Cluster) -> (PartitionAtEpoch, MirrorPhase) {
         (cluster.image.topic("t"), cluster.image.mirror("m")),
         "a snapshot"
     );
-    copy.mirrored_partitions("m").map(|(led, it)| (led, it.phase.clone())).next().unwrap()
+    copy.mirrored_partitions("m")
+        .map(|(led, it)| (led, it.phase.clone()))
+        .next()
+        .unwrap()
 }
 
 fn step(cluster: &mut Cluster, step: MirrorStep) -> (PartitionAtEpoch, MirrorPhase) {
-    cluster.run(&Operation::Mirror(MirrorOperation::Steps(vec![(state(cluster).0, step)])));
+    cluster.run(&Operation::Mirror(MirrorOperation::Steps(vec![(
+        state(cluster).0,
+        step,
+    )])));
     state(cluster)
 }
 
@@ -48,7 +56,10 @@ fn mirrored() -> Cluster {
         settings: Default::default(),
         partitions: vec![(5, 700)],
     };
-    assert!(change(&mut cluster, MirrorChange::AdoptTopic(Box::new(adoption))));
+    assert!(change(
+        &mut cluster,
+        MirrorChange::AdoptTopic(Box::new(adoption))
+    ));
     cluster
 }
 
@@ -56,9 +67,17 @@ fn mirrored() -> Cluster {
 fn the_epoch_stays_above_those_of_the_source() {
     let mut cluster = mirrored();
     assert!(state(&cluster).0.leader_epoch > 700);
-    assert!(step(&mut cluster, MirrorStep::ExceedEpoch(20_000)).0.leader_epoch > 20_000);
     assert!(
-        step(&mut cluster, MirrorStep::ExceedEpoch(i32::MAX - 1)).0.leader_epoch < 30_000,
+        step(&mut cluster, MirrorStep::ExceedEpoch(20_000))
+            .0
+            .leader_epoch
+            > 20_000
+    );
+    assert!(
+        step(&mut cluster, MirrorStep::ExceedEpoch(i32::MAX - 1))
+            .0
+            .leader_epoch
+            < 30_000,
         "no room would be left"
     );
 }
@@ -71,33 +90,55 @@ fn a_partition_opens_only_after_its_release_and_in_a_new_era() {
         MirrorPhase::Copying,
         "nobody has asked for it"
     );
-    assert!(change(&mut cluster, MirrorChange::EnterStage(MirrorStage::Promoting)));
+    assert!(change(
+        &mut cluster,
+        MirrorChange::EnterStage(MirrorStage::Promoting)
+    ));
 
     let (first, _) = step(&mut cluster, MirrorStep::Seal(9, 9, 700));
-    assert!(matches!(step(&mut cluster, MirrorStep::Open).1, MirrorPhase::Sealed(_)));
+    assert!(matches!(
+        step(&mut cluster, MirrorStep::Open).1,
+        MirrorPhase::Sealed(_)
+    ));
     step(&mut cluster, MirrorStep::Unseal);
     let (second, _) = step(&mut cluster, MirrorStep::Seal(12, 12, 700));
-    assert_eq!((first.leader_epoch, second.leader_epoch), (5_700, 5_701), "seals use up no epochs");
+    assert_eq!(
+        (first.leader_epoch, second.leader_epoch),
+        (5_700, 5_701),
+        "seals use up no epochs"
+    );
     assert!(
         !change(&mut cluster, MirrorChange::OpenForWrites(vec![first])),
         "the groups were read at another end"
     );
     assert!(!change(&mut cluster, MirrorChange::Delete) && cluster.topic("t").is_read_only());
-    assert!(change(&mut cluster, MirrorChange::OpenForWrites(vec![second])));
+    assert!(change(
+        &mut cluster,
+        MirrorChange::OpenForWrites(vec![second])
+    ));
     assert!(
         !change(&mut cluster, MirrorChange::EnterStage(MirrorStage::Paused)),
         "there is no way back"
     );
-    assert_eq!(LeaderEpoch(step(&mut cluster, MirrorStep::Open).0.leader_epoch).era(), 1);
+    assert_eq!(
+        LeaderEpoch(step(&mut cluster, MirrorStep::Open).0.leader_epoch).era(),
+        1
+    );
     assert!(!cluster.topic("t").is_read_only());
 }
 
 #[test]
 fn records_that_are_lost_after_the_release_count_as_missing() {
     let mut cluster = mirrored();
-    change(&mut cluster, MirrorChange::EnterStage(MirrorStage::Promoting));
+    change(
+        &mut cluster,
+        MirrorChange::EnterStage(MirrorStage::Promoting),
+    );
     let (sealed, _) = step(&mut cluster, MirrorStep::Seal(12, 12, 700));
-    assert!(change(&mut cluster, MirrorChange::OpenForWrites(vec![sealed])));
+    assert!(change(
+        &mut cluster,
+        MirrorChange::OpenForWrites(vec![sealed])
+    ));
     step(&mut cluster, MirrorStep::Unseal);
     let (_, phase) = step(&mut cluster, MirrorStep::Seal(9, 9, 700));
     assert!(
@@ -117,14 +158,31 @@ fn the_acls_of_a_mirror_never_cover_a_topic_of_the_cluster_itself() {
     };
     let copy = MirrorChange::SetAcls([everything.clone()].into());
     assert!(change(&mut cluster, copy.clone()));
-    assert!(cluster.image.policy().acls().contains(&everything), "a standby keeps the pattern");
+    assert!(
+        cluster.image.policy().acls().contains(&everything),
+        "a standby keeps the pattern"
+    );
 
     cluster.create(spread("own", 1, 3)).unwrap();
-    assert_eq!(readable(&cluster), ["t"], "the source's users must not get the new topic");
+    assert_eq!(
+        readable(&cluster),
+        ["t"],
+        "the source's users must not get the new topic"
+    );
 
     assert!(change(&mut cluster, copy));
-    assert_eq!(readable(&cluster), ["t"], "a late round must not bring the pattern back");
+    assert_eq!(
+        readable(&cluster),
+        ["t"],
+        "a late round must not bring the pattern back"
+    );
 
-    assert!(change(&mut cluster, MirrorChange::SetAcls(Default::default())));
-    assert!(readable(&cluster).is_empty(), "a revocation must reach the narrowed ACL");
+    assert!(change(
+        &mut cluster,
+        MirrorChange::SetAcls(Default::default())
+    ));
+    assert!(
+        readable(&cluster).is_empty(),
+        "a revocation must reach the narrowed ACL"
+    );
 }

@@ -12,8 +12,15 @@ impl Cluster {
 
     fn reassign(&mut self, replicas: Option<&[i32]>) -> Result<(), ControllerError> {
         let replicas = replicas.map(|all| all.iter().copied().map(NodeId).collect());
-        let partitions = vec![NewReplicas { topic: "t".to_owned(), partition: 0, replicas }];
-        match self.run(&Operation::Reassign { partitions, may_change_factor: false }) {
+        let partitions = vec![NewReplicas {
+            topic: "t".to_owned(),
+            partition: 0,
+            replicas,
+        }];
+        match self.run(&Operation::Reassign {
+            partitions,
+            may_change_factor: false,
+        }) {
             Outcome::Reassigned(mut results) => results.remove(0),
             other => panic!("{other:?}"),
         }
@@ -23,11 +30,20 @@ impl Cluster {
     fn tend_with(&mut self, isr: &[i32]) -> (i32, Vec<i32>) {
         let mut next = self.topic("t").partition(0).unwrap().clone();
         next.isr = isr.iter().copied().map(NodeId).collect();
-        self.image =
-            self.image.apply(&[MetadataRecord::partition_change(self.topic("t").id, 0, next)]).0;
+        self.image = self
+            .image
+            .apply(&[MetadataRecord::partition_change(
+                self.topic("t").id,
+                0,
+                next,
+            )])
+            .0;
         self.run(&Operation::Reconcile);
         let now = self.topic("t").partition(0).unwrap();
-        (now.leader.unwrap().0, now.replicas.iter().map(|node| node.0).collect())
+        (
+            now.leader.unwrap().0,
+            now.replicas.iter().map(|node| node.0).collect(),
+        )
     }
 }
 
@@ -36,7 +52,11 @@ fn old_replicas_stay_until_the_new_ones_are_in_sync() {
     let mut cluster = Cluster::with_replicas(&[1, 2, 3]);
     cluster.reassign(Some(&[5, 4, 3])).unwrap();
     let restored = Image::default().apply(&cluster.image.to_records()).0;
-    assert_eq!(restored.topic("t"), cluster.image.topic("t"), "a snapshot has the move");
+    assert_eq!(
+        restored.topic("t"),
+        cluster.image.topic("t"),
+        "a snapshot has the move"
+    );
     assert_eq!(cluster.topic("t").replication_factor(0), 3);
     assert_eq!(cluster.tend_with(&[1, 2, 3, 4]), (1, vec![1, 2, 3, 5, 4]));
     assert_eq!(cluster.tend_with(&[1, 2, 4, 5]), (5, vec![5, 4, 3]));
@@ -54,8 +74,11 @@ fn moving_from_an_eligible_replica() -> Cluster {
     next.leader = Some(NodeId(4));
     next.isr = [NodeId(4)].into();
     next.election_state.eligible = [NodeId(2)].into();
-    let mut records =
-        Vec::from_iter(next.election_state.change_records(&before.election_state, id, 0));
+    let mut records = Vec::from_iter(next.election_state.change_records(
+        &before.election_state,
+        id,
+        0,
+    ));
     records.insert(0, MetadataRecord::partition_change(id, 0, next));
     cluster.image = cluster.image.apply(&records).0;
     cluster

@@ -77,8 +77,12 @@ impl World {
     }
 
     fn run(&mut self, operation: &Operation, expect: Expect) -> Outcome {
-        let (records, outcome) =
-            decide(&self.image, operation, &crate::ControllerDefaults::default(), &self.random);
+        let (records, outcome) = decide(
+            &self.image,
+            operation,
+            &crate::ControllerDefaults::default(),
+            &self.random,
+        );
         if let Operation::AlterPartitions { changes, .. } = operation
             && let Outcome::PartitionsAltered(results) = &outcome
             && let ([change], [Err(crate::ControllerError::IneligibleReplica { .. })], [record]) =
@@ -112,7 +116,9 @@ impl World {
         for topic in self.image.topics() {
             for (number, now) in (0..).zip(&topic.partitions) {
                 let id = (topic.id, number);
-                let old = before.topic_by_id(topic.id).and_then(|old| old.partition(number));
+                let old = before
+                    .topic_by_id(topic.id)
+                    .and_then(|old| old.partition(number));
                 if old != Some(now) {
                     let unclean = expect == Expect::Unclean;
                     let wrong = wrong_change(&self.image, old, now, unclean)
@@ -158,10 +164,16 @@ impl World {
         let first =
             u128::try_from(node.0).unwrap() * 1_000 + 2 * self.wiped.get(&node).unwrap_or(&0);
         let directories: Vec<Directory> = [first, first + 1]
-            .map(|id| Directory { id: Uuid::from_u128(id), path: id.to_string() })
+            .map(|id| Directory {
+                id: Uuid::from_u128(id),
+                path: id.to_string(),
+            })
             .to_vec();
-        let replaced: Vec<Uuid> =
-            directories.iter().map(|it| it.id).filter(|_| known && self.chance(6)).collect();
+        let replaced: Vec<Uuid> = directories
+            .iter()
+            .map(|it| it.id)
+            .filter(|_| known && self.chance(6))
+            .collect();
         self.processes += 1;
 
         let operation = Operation::RegisterBroker {
@@ -190,7 +202,10 @@ impl World {
 
         self.lose(node, wiped, &replaced);
         let outcome = self.run(&operation, Expect::Anything);
-        assert!(matches!(outcome, Outcome::BrokerRegistered(Ok(_))), "{outcome:?}");
+        assert!(
+            matches!(outcome, Outcome::BrokerRegistered(Ok(_))),
+            "{outcome:?}"
+        );
 
         self.sent.push(operation);
         if !self.chance(4) {
@@ -202,7 +217,9 @@ impl World {
     fn lose(&mut self, node: NodeId, wiped: bool, replaced: &[Uuid]) {
         let home = self.image.directories(node).first().map(|home| home.id);
         for ((topic, number), holders) in &mut self.complete {
-            let Some(topic) = self.image.topic_by_id(*topic) else { continue };
+            let Some(topic) = self.image.topic_by_id(*topic) else {
+                continue;
+            };
             let directory = topic.directory(*number, node).or(home);
             let alone = topic.partition(*number).unwrap().replicas.len() == 1;
             if !alone && (wiped || directory.is_some_and(|id| replaced.contains(&id))) {
@@ -212,13 +229,19 @@ impl World {
     }
 
     fn fence(&mut self, node: NodeId) {
-        let operation = Operation::FenceBroker { node, epoch: self.epoch(node) };
+        let operation = Operation::FenceBroker {
+            node,
+            epoch: self.epoch(node),
+        };
         self.run(&operation, Expect::Anything);
         self.sent.push(operation);
     }
 
     fn unfence(&mut self, node: NodeId) {
-        let operation = Operation::UnfenceBroker { node, epoch: self.epoch(node) };
+        let operation = Operation::UnfenceBroker {
+            node,
+            epoch: self.epoch(node),
+        };
         self.run(&operation, Expect::Anything);
         self.sent.push(operation);
     }
@@ -235,12 +258,17 @@ impl World {
     /// The leader commits a record. It waits for the in-sync replicas and for those it has
     /// reported.
     fn commit(&mut self) {
-        let Some((id, partition)) = self.any_partition() else { return };
+        let Some((id, partition)) = self.any_partition() else {
+            return;
+        };
         if partition.leader.is_none() || !partition.election_state.eligible.is_empty() {
             return;
         }
         let now = (partition.leader_epoch.0, partition.partition_epoch);
-        let reported = self.reported.get(&id).filter(|(leader, epoch, _)| (*leader, *epoch) == now);
+        let reported = self
+            .reported
+            .get(&id)
+            .filter(|(leader, epoch, _)| (*leader, *epoch) == now);
         let waited = |node: &NodeId| reported.is_some_and(|(_, _, nodes)| nodes.contains(node));
         let holders = self.complete.get_mut(&id).unwrap();
         holders.retain(|node| partition.isr.contains(node) || waited(node));
@@ -249,17 +277,26 @@ impl World {
     /// A leader reports who is in sync: itself, and live replicas that have copied everything. The
     /// report may arrive late.
     fn report(&mut self, all: bool) {
-        let Some((id, partition)) = self.any_partition() else { return };
+        let Some((id, partition)) = self.any_partition() else {
+            return;
+        };
         let late = self.chance(3);
         self.report_partition(id, &partition, all, late);
     }
 
     fn report_partition(&mut self, id: Id, partition: &PartitionImage, all: bool, late: bool) {
-        let Some(leader) = partition.leader else { return };
+        let Some(leader) = partition.leader else {
+            return;
+        };
         let image = self.image.clone();
-        let live = partition.replicas.iter().copied().filter(|node| image.is_alive(*node));
-        let caught_up: Vec<NodeId> =
-            live.filter(|node| *node == leader || all || self.chance(2)).collect();
+        let live = partition
+            .replicas
+            .iter()
+            .copied()
+            .filter(|node| image.is_alive(*node));
+        let caught_up: Vec<NodeId> = live
+            .filter(|node| *node == leader || all || self.chance(2))
+            .collect();
         self.complete.get_mut(&id).unwrap().extend(&caught_up);
 
         let epochs = (partition.leader_epoch.0, partition.partition_epoch);
@@ -293,12 +330,19 @@ impl World {
 
     /// A report that all replicas are in sync, with one mistake.
     fn false_report(&mut self) {
-        let Some((id, partition)) = self.any_partition() else { return };
+        let Some((id, partition)) = self.any_partition() else {
+            return;
+        };
         let leader = partition.leader.unwrap_or(NodeId(1));
         let epochs = (partition.leader_epoch.0, partition.partition_epoch);
         let mut operation = self.alteration(id, leader, epochs, &partition.replicas);
         let mistake = self.below(6);
-        let Operation::AlterPartitions { node, broker_epoch, changes } = &mut operation else {
+        let Operation::AlterPartitions {
+            node,
+            broker_epoch,
+            changes,
+        } = &mut operation
+        else {
             unreachable!()
         };
 
@@ -321,13 +365,17 @@ impl World {
     fn repeat(&mut self) {
         let count = u64::try_from(self.sent.len()).unwrap();
         let place = usize::try_from(self.below(count.max(1))).unwrap();
-        let Some(operation) = self.sent.get(place).cloned() else { return };
+        let Some(operation) = self.sent.get(place).cloned() else {
+            return;
+        };
         let expect = match &operation {
             // Removed by an administrator. The request is like that of a new broker.
             Operation::RegisterBroker { node, .. } if self.image.broker(*node).is_none() => return,
-            Operation::ReportLoss { node, previous_epoch: previous, .. }
-                if *previous == self.image.broker(*node).map(|it| it.epoch) =>
-            {
+            Operation::ReportLoss {
+                node,
+                previous_epoch: previous,
+                ..
+            } if *previous == self.image.broker(*node).map(|it| it.epoch) => {
                 return;
             }
             Operation::RegisterBroker { .. }
@@ -338,7 +386,11 @@ impl World {
             {
                 Expect::Nothing
             }
-            Operation::AlterPartitions { node, broker_epoch, changes } => {
+            Operation::AlterPartitions {
+                node,
+                broker_epoch,
+                changes,
+            } => {
                 let change = &changes[0];
                 let now = self.image.topic_by_id(change.topic).and_then(|topic| {
                     let partition = topic.partition(change.partition)?;
@@ -346,7 +398,11 @@ impl World {
                 });
                 let current = *broker_epoch == self.epoch(*node)
                     && now == Some((change.leader_epoch, change.partition_epoch));
-                if current { Expect::Anything } else { Expect::Nothing }
+                if current {
+                    Expect::Anything
+                } else {
+                    Expect::Nothing
+                }
             }
             _ => Expect::Anything,
         };
@@ -375,23 +431,41 @@ impl World {
 
         let directories = self.loads();
         let topics = vec![topic];
-        let operation = Operation::CreateTopics { topics, directories };
+        let operation = Operation::CreateTopics {
+            topics,
+            directories,
+        };
         self.run(&operation, Expect::Anything);
     }
 
     fn loads(&self) -> Option<DirectoryLoads> {
         let node = self.any_node();
-        let loads = self.image.directories(node).iter().map(|it| (it.id, self.below(3))).collect();
+        let loads = self
+            .image
+            .directories(node)
+            .iter()
+            .map(|it| (it.id, self.below(3)))
+            .collect();
         Some(DirectoryLoads { node, loads })
     }
 
     fn grow(&mut self) {
-        let Some((id, _)) = self.any_partition() else { return };
+        let Some((id, _)) = self.any_partition() else {
+            return;
+        };
         let topic = self.image.topic_by_id(id.0).unwrap();
         let total = i32::try_from(topic.partitions.len()).unwrap() + 1;
-        let topics = vec![NewPartitions { name: topic.name.to_string(), total, assignments: None }];
+        let topics = vec![NewPartitions {
+            name: topic.name.to_string(),
+            total,
+            assignments: None,
+        }];
         let directories = self.loads();
-        let operation = Operation::CreatePartitions { topics, now_ms: 0, directories };
+        let operation = Operation::CreatePartitions {
+            topics,
+            now_ms: 0,
+            directories,
+        };
         self.run(&operation, Expect::Anything);
     }
 
@@ -402,26 +476,44 @@ impl World {
             partition,
             replicas,
         };
-        let Some((id, _)) = self.any_partition() else { return };
+        let Some((id, _)) = self.any_partition() else {
+            return;
+        };
         let partitions = if self.chance(4) {
             let topics = self.image.topics();
             topics
                 .flat_map(|topic| {
-                    topic.reassignments.keys().map(move |number| request(topic, *number, None))
+                    topic
+                        .reassignments
+                        .keys()
+                        .map(move |number| request(topic, *number, None))
                 })
                 .collect()
         } else {
             let replicas = (0..=self.below(3)).map(|_| self.any_node()).collect();
-            vec![request(self.image.topic_by_id(id.0).unwrap(), id.1, Some(replicas))]
+            vec![request(
+                self.image.topic_by_id(id.0).unwrap(),
+                id.1,
+                Some(replicas),
+            )]
         };
-        let operation = Operation::Reassign { partitions, may_change_factor: true };
+        let operation = Operation::Reassign {
+            partitions,
+            may_change_factor: true,
+        };
         self.run(&operation, Expect::Anything);
         self.sent.push(operation);
     }
 
     fn change_directory(&mut self, node: NodeId) {
-        let Some(((topic, partition), now)) = self.any_partition() else { return };
-        let Some(directory) = self.image.directories(node).get(usize::from(self.chance(2))) else {
+        let Some(((topic, partition), now)) = self.any_partition() else {
+            return;
+        };
+        let Some(directory) = self
+            .image
+            .directories(node)
+            .get(usize::from(self.chance(2)))
+        else {
             return;
         };
 
@@ -456,8 +548,18 @@ impl World {
             17..20 => self.repeat(),
             20 => {
                 let unclean = self.chance(3);
-                let expect = if unclean { Expect::Unclean } else { Expect::Anything };
-                self.run(&Operation::ElectLeaders { partitions: None, unclean }, expect);
+                let expect = if unclean {
+                    Expect::Unclean
+                } else {
+                    Expect::Anything
+                };
+                self.run(
+                    &Operation::ElectLeaders {
+                        partitions: None,
+                        unclean,
+                    },
+                    expect,
+                );
             }
             21 | 22 => {
                 self.run(&Operation::Reconcile, Expect::Anything);
@@ -472,7 +574,11 @@ impl World {
                 self.run(&Operation::UnregisterBroker { node }, Expect::Anything);
             }
             _ if self.chance(3) => {
-                let ids = self.any_partition().map(|(id, _)| id.0).into_iter().collect();
+                let ids = self
+                    .any_partition()
+                    .map(|(id, _)| id.0)
+                    .into_iter()
+                    .collect();
                 self.run(&Operation::DeleteTopics { ids }, Expect::Anything);
             }
             _ => self.commit(),
@@ -498,7 +604,10 @@ impl World {
                 .collect();
 
             for (id, partition) in partitions {
-                let live = partition.replicas.iter().filter(|node| self.image.is_alive(**node));
+                let live = partition
+                    .replicas
+                    .iter()
+                    .filter(|node| self.image.is_alive(**node));
                 if live.count() == partition.isr.len() {
                     continue;
                 }
@@ -517,7 +626,11 @@ impl World {
                 return round;
             }
 
-            assert!(round < 10, "the controller does not come to rest: {:?}", self.image);
+            assert!(
+                round < 10,
+                "the controller does not come to rest: {:?}",
+                self.image
+            );
             self.run(&Operation::Reconcile, Expect::Anything);
         }
         unreachable!()
@@ -548,7 +661,10 @@ impl World {
                     topic.has_fixed_replication_factor && self.image.broker(preferred).is_none();
                 assert!(leader == preferred || is_gone, "{topic:?}");
 
-                let copies = partition.replicas.iter().filter(|node| self.image.is_alive(**node));
+                let copies = partition
+                    .replicas
+                    .iter()
+                    .filter(|node| self.image.is_alive(**node));
                 assert!(
                     topic.has_fixed_replication_factor || copies.count() >= brokers.min(3),
                     "{topic:?}"
@@ -572,17 +688,27 @@ fn wrong_change(
     unclean: bool,
 ) -> Option<&'static str> {
     let replicas: BTreeSet<_> = now.replicas.iter().collect();
-    let is_led = now.leader.is_none_or(|node| image.is_alive(node) && now.isr.contains(&node));
+    let is_led = now
+        .leader
+        .is_none_or(|node| image.is_alive(node) && now.isr.contains(&node));
     let mut rules = vec![
-        ("replicas are distinct", replicas.len() == now.replicas.len() && !replicas.is_empty()),
-        ("the ISR consists of replicas", now.isr.iter().all(|node| replicas.contains(node))),
+        (
+            "replicas are distinct",
+            replicas.len() == now.replicas.len() && !replicas.is_empty(),
+        ),
+        (
+            "the ISR consists of replicas",
+            now.isr.iter().all(|node| replicas.contains(node)),
+        ),
         ("the leader is alive and in sync", is_led),
     ];
 
     if let Some(old) = old {
         let is_new_leader = now.leader != old.leader;
-        let is_clean =
-            !is_new_leader || now.leader.is_none_or(|node| old.isr_and_elr().any(|it| it == node));
+        let is_clean = !is_new_leader
+            || now
+                .leader
+                .is_none_or(|node| old.isr_and_elr().any(|it| it == node));
         let has_clean =
             !old.awaits_log_comparison() && old.isr.iter().any(|node| image.is_alive(*node));
         let drops = old
@@ -591,16 +717,37 @@ fn wrong_change(
             .any(|node| image.broker(*node).is_some() && !replicas.contains(node));
         let copies = old.isr.len().min(replicas.len()).clamp(1, 2);
         rules.extend([
-            ("dropping a replica begins an epoch", !drops || now.leader_epoch > old.leader_epoch),
-            ("it leaves complete copies", !drops || (is_clean && now.isr.len() >= copies)),
-            ("changes raise the partition epoch", now.partition_epoch > old.partition_epoch),
-            ("leader epochs do not go back", now.leader_epoch >= old.leader_epoch),
-            ("new leaders raise it", !is_new_leader || now.leader_epoch > old.leader_epoch),
+            (
+                "dropping a replica begins an epoch",
+                !drops || now.leader_epoch > old.leader_epoch,
+            ),
+            (
+                "it leaves complete copies",
+                !drops || (is_clean && now.isr.len() >= copies),
+            ),
+            (
+                "changes raise the partition epoch",
+                now.partition_epoch > old.partition_epoch,
+            ),
+            (
+                "leader epochs do not go back",
+                now.leader_epoch >= old.leader_epoch,
+            ),
+            (
+                "new leaders raise it",
+                !is_new_leader || now.leader_epoch > old.leader_epoch,
+            ),
             ("unclean elections are allowed", is_clean || unclean),
-            ("unclean elections are the last resort", is_clean || !has_clean),
+            (
+                "unclean elections are the last resort",
+                is_clean || !has_clean,
+            ),
         ]);
     }
-    rules.into_iter().find(|(_, holds)| !holds).map(|(rule, _)| rule)
+    rules
+        .into_iter()
+        .find(|(_, holds)| !holds)
+        .map(|(rule, _)| rule)
 }
 
 /// Returns how often the controller had something to do in the end.

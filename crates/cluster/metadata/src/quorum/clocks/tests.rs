@@ -34,14 +34,24 @@ fn id(node: usize) -> NodeId {
 
 impl Nodes {
     fn ahead_by(ahead: &[i64]) -> Nodes {
-        let mut nodes = Nodes { passed: Arc::default(), all: Vec::new() };
-        nodes.all = ahead.iter().zip(1..).map(|(ms, n)| nodes.start(*ms, n * 7_000)).collect();
+        let mut nodes = Nodes {
+            passed: Arc::default(),
+            all: Vec::new(),
+        };
+        nodes.all = ahead
+            .iter()
+            .zip(1..)
+            .map(|(ms, n)| nodes.start(*ms, n * 7_000))
+            .collect();
         nodes
     }
 
     fn start(&self, ahead: i64, uptime: i64) -> (Arc<Machine>, ClusterClock) {
-        let machine =
-            Arc::new(Machine { passed: self.passed.clone(), uptime, ahead: ahead.into() });
+        let machine = Arc::new(Machine {
+            passed: self.passed.clone(),
+            uptime,
+            ahead: ahead.into(),
+        });
         (machine.clone(), ClusterClock::new(machine))
     }
 

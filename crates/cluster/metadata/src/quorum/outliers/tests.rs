@@ -12,11 +12,22 @@ fn cluster(syncs_ms: &[u64]) -> LatencyComparison {
         node: NodeId(node),
         is_voter: true,
         is_serving: true,
-        latencies: Some(Latencies { sync: ms(*sync), ..Latencies::default() }),
+        latencies: Some(Latencies {
+            sync: ms(*sync),
+            ..Latencies::default()
+        }),
         ..NodeReport::default()
     });
-    let limits = Latencies { stall: ms(1_000), sync: ms(20), timer: ms(40), round_trip: ms(40) };
-    LatencyComparison { reports: reports.collect(), limits }
+    let limits = Latencies {
+        stall: ms(1_000),
+        sync: ms(20),
+        timer: ms(40),
+        round_trip: ms(40),
+    };
+    LatencyComparison {
+        reports: reports.collect(),
+        limits,
+    }
 }
 
 fn first(all: &mut LatencyComparison) -> &mut Latencies {
@@ -33,7 +44,10 @@ fn verdicts(
         change(&mut all, second);
         let DemotionChange { node, symptom } =
             outliers.next_demotion_change(&all, Duration::from_secs(second))?;
-        all.reports.iter_mut().find(|it| it.node == node)?.is_demoted = symptom.is_some();
+        all.reports
+            .iter_mut()
+            .find(|it| it.node == node)?
+            .is_demoted = symptom.is_some();
         Some((second, node.0))
     });
     seconds.collect()
@@ -42,7 +56,11 @@ fn verdicts(
 #[test]
 fn only_a_minority_that_is_much_slower_is_demoted() {
     let check = |syncs_ms: &[u64], expected: &[(u64, i32)]| {
-        assert_eq!(verdicts(cluster(syncs_ms), |_, _| {}), expected, "{syncs_ms:?}");
+        assert_eq!(
+            verdicts(cluster(syncs_ms), |_, _| {}),
+            expected,
+            "{syncs_ms:?}"
+        );
     };
     check(&[50, 2, 2], &[(2, 1)]);
     check(&[50, 50, 2, 2, 2], &[(2, 1), (3, 2)]);
@@ -62,8 +80,9 @@ fn only_a_minority_that_is_much_slower_is_demoted() {
 
 #[test]
 fn a_demotion_ends_at_once_when_the_node_is_needed() {
-    let changes =
-        verdicts(cluster(&[50, 2, 2]), |all, second| all.reports[1].is_serving = second < 9);
+    let changes = verdicts(cluster(&[50, 2, 2]), |all, second| {
+        all.reports[1].is_serving = second < 9
+    });
     assert_eq!(changes, [(2, 1), (9, 1)]);
 }
 
@@ -72,7 +91,10 @@ fn a_node_that_is_slow_only_in_service_returns_ever_later() {
     let changes = verdicts(cluster(&[50, 2, 2]), |all, _| {
         first(all).sync = ms(if all.reports[0].is_demoted { 2 } else { 50 });
     });
-    assert_eq!(changes, [2, 18, 21, 52, 55, 116, 119].map(|second| (second, 1)));
+    assert_eq!(
+        changes,
+        [2, 18, 21, 52, 55, 116, 119].map(|second| (second, 1))
+    );
 }
 
 #[test]

@@ -4,7 +4,12 @@ use super::nodes::*;
 use super::*;
 
 fn voters(node: &TestNode) -> Vec<i32> {
-    node.quorum.status().voters.iter().map(|voter| voter.node.0).collect()
+    node.quorum
+        .status()
+        .voters
+        .iter()
+        .map(|voter| voter.node.0)
+        .collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -15,14 +20,18 @@ async fn three_nodes_survive_the_loss_of_their_leader() {
     let second = cluster.start(2, std::slice::from_ref(&first.address)).await;
     assert!(!first.quorum.is_alone() && !second.quorum.is_alone());
     until("one voter of two nodes", || voters(&second) == [1]).await;
-    let third = cluster.start(3, std::slice::from_ref(&second.address)).await;
+    let third = cluster
+        .start(3, std::slice::from_ref(&second.address))
+        .await;
     until("three voters", || voters(&third) == [1, 2, 3]).await;
     let id = create_topic(&third.quorum, "t").await;
     assert_eq!(third.quorum.image().topic("t").unwrap().id, id);
     until("three replicas", || {
         let image = third.quorum.image();
         let partitions = &image.topic("t").unwrap().partitions;
-        partitions.iter().all(|partition| partition.replicas.len() == 3)
+        partitions
+            .iter()
+            .all(|partition| partition.replicas.len() == 3)
     })
     .await;
 
@@ -33,7 +42,11 @@ async fn three_nodes_survive_the_loss_of_their_leader() {
     println!("node {leader} leads after {:?}", clock.monotonic());
     until("node 1 fenced", || !others[0].quorum.image().is_alive(NODE)).await;
     println!("node 1 is fenced after {:?}", clock.monotonic());
-    assert!(clock.monotonic() < Duration::from_secs(3), "{:?}", clock.monotonic());
+    assert!(
+        clock.monotonic() < Duration::from_secs(3),
+        "{:?}",
+        clock.monotonic()
+    );
     for node in &others {
         create_topic(&node.quorum, &format!("by-{}", node.id)).await;
     }
@@ -66,9 +79,17 @@ async fn a_copied_cluster_protects_the_bucket_before_its_leader_has_registered()
     let mut cluster = TestCluster::new("copied", 3);
     let nodes = three(&cluster).await;
     let claim = Operation::Tier(crate::TierOperation::ClaimPrefix(Uuid::from_u128(1)));
-    assert!(matches!(nodes[0].quorum.submit(claim).await, Ok(Outcome::Noted(Ok(())))));
+    assert!(matches!(
+        nodes[0].quorum.submit(claim).await,
+        Ok(Outcome::Noted(Ok(())))
+    ));
 
-    until("the claim", || nodes.iter().all(|it| it.quorum.image().bucket_prefix().is_some())).await;
+    until("the claim", || {
+        nodes
+            .iter()
+            .all(|it| it.quorum.image().bucket_prefix().is_some())
+    })
+    .await;
     for node in nodes {
         node.kill_and_wait().await;
     }
@@ -85,8 +106,18 @@ async fn a_copied_cluster_protects_the_bucket_before_its_leader_has_registered()
     let follower = nodes.iter().find(|it| it.id != leader).unwrap();
     follower.quorum.ready().await.unwrap();
     follower.register().await;
-    let settings = follower.quorum.image().config(&ConfigResource::ClusterDefault).cloned();
-    assert_eq!(settings.unwrap_or_default().get("remote.storage.read.only").unwrap(), "true");
+    let settings = follower
+        .quorum
+        .image()
+        .config(&ConfigResource::ClusterDefault)
+        .cloned();
+    assert_eq!(
+        settings
+            .unwrap_or_default()
+            .get("remote.storage.read.only")
+            .unwrap(),
+        "true"
+    );
     stop_all(nodes).await;
 }
 
@@ -95,7 +126,12 @@ async fn a_leader_that_meets_a_later_vote_for_itself_steps_down() {
     let cluster = TestCluster::new("later-vote", 3);
     let nodes = three(&cluster).await;
     let leader = agreed_leader(&nodes).await;
-    let follower = &nodes.iter().find(|it| it.id != leader).unwrap().quorum.inner;
+    let follower = &nodes
+        .iter()
+        .find(|it| it.id != leader)
+        .unwrap()
+        .quorum
+        .inner;
     let later = follower.node.leadership().term + 1;
 
     // The leader's lease would refuse a request for a vote. An append that does not fit stores the vote all the same.
@@ -107,10 +143,19 @@ async fn a_leader_that_meets_a_later_vote_for_itself_steps_down() {
     };
     follower.raft.append_entries(request).await.unwrap();
 
-    let old_leader = &nodes.iter().find(|it| it.id == leader).unwrap().quorum.inner;
+    let old_leader = &nodes
+        .iter()
+        .find(|it| it.id == leader)
+        .unwrap()
+        .quorum
+        .inner;
     until("an elected leader", || {
         let vote = old_leader.raft.metrics().borrow().vote;
-        assert_ne!(vote, openraft::Vote::new(later, leader), "it has not won this term");
+        assert_ne!(
+            vote,
+            openraft::Vote::new(later, leader),
+            "it has not won this term"
+        );
 
         let mut standings = nodes.iter().map(|it| it.quorum.inner.node.leadership());
         standings.all(|it| it.term > later && it.leader.is_some())
@@ -136,10 +181,16 @@ async fn two_nodes_elect_a_leader_if_one_has_the_longer_log_and_one_the_later_te
     for _ in 0..3 {
         behind.quorum.inner.raft.trigger().elect().await.unwrap();
     }
-    until("a later term", || behind.quorum.inner.node.leadership().term >= later).await;
+    until("a later term", || {
+        behind.quorum.inner.node.leadership().term >= later
+    })
+    .await;
     cluster.cut.lock().clear();
 
-    until("a leader", || nodes[1].quorum.inner.node.leadership().is_leader).await;
+    until("a leader", || {
+        nodes[1].quorum.inner.node.leadership().is_leader
+    })
+    .await;
     stop_all(nodes).await;
 }
 
@@ -149,8 +200,13 @@ async fn after_an_announcement_no_node_acts_on_older_metadata() {
     let mut nodes = three(&cluster).await;
     let leader = agreed_leader(&nodes).await;
     nodes.sort_by_key(|node| node.id != leader);
-    let [_, new, old] = &nodes[..] else { unreachable!() };
-    until("the level", || new.quorum.image().level() == crate::Level::NEWEST).await;
+    let [_, new, old] = &nodes[..] else {
+        unreachable!()
+    };
+    until("the level", || {
+        new.quorum.image().level() == crate::Level::NEWEST
+    })
+    .await;
 
     cluster.late.lock().insert(old.id);
     create_topic(&new.quorum, "late").await;
@@ -162,13 +218,22 @@ async fn after_an_announcement_no_node_acts_on_older_metadata() {
 
     // Pings would hide an announcement that is always refused.
     let message = Message::Announce { version: 0 };
-    let reply = new.quorum.inner.node.peers.call(old.id, message, START_TIMEOUT).await;
+    let reply = new
+        .quorum
+        .inner
+        .node
+        .peers
+        .call(old.id, message, START_TIMEOUT)
+        .await;
     assert!(matches!(reply, Ok(messages::Reply::Ack)), "{reply:?}");
 
     cluster.cut.lock().insert(old.id);
     create_topic(&new.quorum, "missed").await;
     new.quorum.announce_version().await;
-    assert!(!old.is_acting(), "it has missed the announcement, and still acts");
+    assert!(
+        !old.is_acting(),
+        "it has missed the announcement, and still acts"
+    );
     cluster.cut.lock().clear();
     stop_all(nodes).await;
 }
@@ -179,17 +244,28 @@ async fn a_node_that_is_removed_while_it_runs_stops_acting_before_its_successor_
     let mut nodes = three(&cluster).await;
     let leader = agreed_leader(&nodes).await;
     nodes.sort_by_key(|node| node.id != leader);
-    let [_, new, old] = &nodes[..] else { unreachable!() };
-    until("the level", || new.quorum.image().level() == crate::Level::NEWEST).await;
+    let [_, new, old] = &nodes[..] else {
+        unreachable!()
+    };
+    until("the level", || {
+        new.quorum.image().level() == crate::Level::NEWEST
+    })
+    .await;
 
     cluster.cut.lock().insert(old.id);
     // The operation itself returns only when the node has lost its vote.
     let quorum = new.quorum.clone();
     let removal = Operation::UnregisterBroker { node: old.id };
     let removing = env::spawn(async move { quorum.submit(removal).await });
-    until("the removal", || new.quorum.image().broker(old.id).is_none()).await;
+    until("the removal", || {
+        new.quorum.image().broker(old.id).is_none()
+    })
+    .await;
     new.quorum.announce_version().await;
-    assert!(!old.is_acting(), "it has not heard of its removal, and still acts");
+    assert!(
+        !old.is_acting(),
+        "it has not heard of its removal, and still acts"
+    );
     removing.abort();
     cluster.cut.lock().clear();
     stop_all(nodes).await;
@@ -204,15 +280,25 @@ async fn a_node_that_has_itself_fenced_does_not_act_until_it_knows_the_outcome()
     let epoch = leaving.quorum.image().broker(leaving.id).unwrap().epoch;
 
     {
-        let fence = Operation::ControlledShutdown { node: leaving.id, epoch };
+        let fence = Operation::ControlledShutdown {
+            node: leaving.id,
+            epoch,
+        };
         let mut fencing = std::pin::pin!(leaving.quorum.submit(fence));
         cluster.late.lock().insert(leaving.id);
-        assert!(env::clock::timeout(Duration::ZERO, &mut fencing).await.is_none());
+        assert!(
+            env::clock::timeout(Duration::ZERO, &mut fencing)
+                .await
+                .is_none()
+        );
         assert!(!leaving.is_acting(), "other nodes may have taken over");
         cluster.late.lock().clear();
         fencing.await.unwrap();
     }
-    until("a current image", || leaving.quorum.current_image().is_some()).await;
+    until("a current image", || {
+        leaving.quorum.current_image().is_some()
+    })
+    .await;
     stop_all(nodes).await;
 }
 
@@ -224,12 +310,19 @@ async fn stop_all(nodes: impl IntoIterator<Item = TestNode>) {
 
 async fn three(cluster: &TestCluster) -> Vec<TestNode> {
     let nodes = cluster.start_all().await;
-    until("three voters", || nodes.iter().all(|node| voters(node) == [1, 2, 3])).await;
+    until("three voters", || {
+        nodes.iter().all(|node| voters(node) == [1, 2, 3])
+    })
+    .await;
     nodes
 }
 
 fn topics(node: &TestNode) -> Vec<String> {
-    node.quorum.image().topics().map(|topic| topic.name.to_string()).collect()
+    node.quorum
+        .image()
+        .topics()
+        .map(|topic| topic.name.to_string())
+        .collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -244,15 +337,24 @@ async fn a_minority_refuses_and_recovers() {
     // next ones are refused.
     let clock = Env::system().clock;
     let first = left.quorum.submit(create("first", 1)).await;
-    assert!(matches!(first, Err(QuorumError::Unconfirmed { .. })), "{first:?}");
+    assert!(
+        matches!(first, Err(QuorumError::Unconfirmed { .. })),
+        "{first:?}"
+    );
     let first_took = clock.monotonic();
     assert!(left.quorum.has_lost_contact());
     let (second, third) = tokio::join!(
         left.quorum.submit(create("second", 1)),
         left.quorum.submit(create("third", 1))
     );
-    assert!(matches!(second, Err(QuorumError::NoLeader { .. })), "{second:?}");
-    assert!(matches!(third, Err(QuorumError::NoLeader { .. })), "{third:?}");
+    assert!(
+        matches!(second, Err(QuorumError::NoLeader { .. })),
+        "{second:?}"
+    );
+    assert!(
+        matches!(third, Err(QuorumError::NoLeader { .. })),
+        "{third:?}"
+    );
     println!("answers after {first_took:?} and {:?}", clock.monotonic());
     assert!(clock.monotonic() < Duration::from_secs(20));
     assert_eq!(topics(&left), Vec::<String>::new());
@@ -299,7 +401,11 @@ async fn each_node_and_all_of_them_restart() {
     assert_eq!(topics(&first), known, "a committed entry was forgotten");
 
     let join = [first.address.clone()];
-    let nodes = [first, cluster.open(2, &join).await, cluster.open(3, &join).await];
+    let nodes = [
+        first,
+        cluster.open(2, &join).await,
+        cluster.open(3, &join).await,
+    ];
     let leader = agreed_leader(&nodes).await;
     println!(
         "after a restart of all, node {leader} leads after {:?}; before, {before}",
@@ -335,9 +441,16 @@ async fn a_node_far_behind_gets_a_snapshot() {
         let resource = ConfigResource::Topic(format!("t{round}"));
         let edits = BTreeMap::from([("k".to_owned(), value.clone())]);
         create_topic(&nodes[0].quorum, &format!("t{round}")).await;
-        let alteration = ConfigAlteration { resource, change: ConfigChange::Replace(edits) };
+        let alteration = ConfigAlteration {
+            resource,
+            change: ConfigChange::Replace(edits),
+        };
         let alterations = vec![alteration];
-        nodes[0].quorum.submit(Operation::AlterConfigs { alterations }).await.unwrap();
+        nodes[0]
+            .quorum
+            .submit(Operation::AlterConfigs { alterations })
+            .await
+            .unwrap();
     }
 
     let last = cluster.start(3, &[]).await;
@@ -389,7 +502,10 @@ async fn operations_are_never_carried_out_twice() {
             match outcome {
                 Ok(Outcome::TopicsCreated(results)) if results[0].is_ok() => {
                     assert!(has_it(asked), "{name} was lost");
-                    until(&format!("{name} on both nodes"), || nodes.iter().all(has_it)).await;
+                    until(&format!("{name} on both nodes"), || {
+                        nodes.iter().all(has_it)
+                    })
+                    .await;
                     created += 1;
                 }
                 Err(QuorumError::Unconfirmed { .. }) => unknown += 1,
@@ -412,7 +528,10 @@ async fn a_cut_off_node_is_fenced_and_comes_back() {
     for round in 0..2 {
         let leader = agreed_leader(&nodes).await;
         // First a follower, then the leader.
-        let cut = nodes.iter().find(|node| (node.id == leader) == (round == 1)).unwrap();
+        let cut = nodes
+            .iter()
+            .find(|node| (node.id == leader) == (round == 1))
+            .unwrap();
         let term = cut.quorum.status().term;
         let others: Vec<&TestNode> = nodes.iter().filter(|node| node.id != cut.id).collect();
         let clock = Env::system().clock;
@@ -423,13 +542,18 @@ async fn a_cut_off_node_is_fenced_and_comes_back() {
             if cut.quorum.has_lost_contact() {
                 knew.get_or_insert_with(|| clock.monotonic());
             }
-            others.iter().any(|node| !node.quorum.image().is_alive(cut.id))
+            others
+                .iter()
+                .any(|node| !node.quorum.image().is_alive(cut.id))
         })
         .await;
 
         let fenced = clock.monotonic();
         println!("round {round}: it knew after {knew:?}, and was fenced after {fenced:?}");
-        assert!(knew.is_some_and(|knew| knew <= fenced), "{knew:?}, {fenced:?}");
+        assert!(
+            knew.is_some_and(|knew| knew <= fenced),
+            "{knew:?}, {fenced:?}"
+        );
         assert!(fenced < Duration::from_secs(5), "{fenced:?}");
 
         create_topic(&others[0].quorum, &format!("meanwhile-{round}")).await;
@@ -465,7 +589,11 @@ async fn a_stopped_leader_is_replaced_at_once() {
 
     let next = agreed_leader(&nodes).await;
     println!("node {next} leads after {:?}", clock.monotonic());
-    assert!(clock.monotonic() < Duration::from_millis(900), "{:?}", clock.monotonic());
+    assert!(
+        clock.monotonic() < Duration::from_millis(900),
+        "{:?}",
+        clock.monotonic()
+    );
 
     leader.kill();
     stop_all(nodes).await;
@@ -486,7 +614,11 @@ async fn a_node_that_is_alone_sleeps() {
     assert!(woken <= 2, "woken {woken} times");
 
     let join = [alone.address.clone()];
-    let nodes = [alone, cluster.start(2, &join).await, cluster.start(3, &join).await];
+    let nodes = [
+        alone,
+        cluster.start(2, &join).await,
+        cluster.start(3, &join).await,
+    ];
     until("three voters", || voters(&nodes[2]) == [1, 2, 3]).await;
     let (leader, follower) = tokio::join!(wakes(&nodes[0]), wakes(&nodes[2]));
     println!("of three: the leader {leader} times, a follower {follower} times");
@@ -530,7 +662,9 @@ async fn nodes_ask_before_they_join() {
     assert_eq!(seek(&second, None).await, Ok(4));
 
     for refused in <[_; 2]>::from(tokio::join!(seek(&second, Some(1)), seek(&second, Some(2)))) {
-        let Err(QuorumError::Join { reason }) = refused else { panic!("{refused:?}") };
+        let Err(QuorumError::Join { reason }) = refused else {
+            panic!("{refused:?}")
+        };
         assert!(reason.contains("is running already"), "{reason}");
     }
     stop_all([first, second]).await;
@@ -559,7 +693,10 @@ async fn misdirected_messages_are_refused() {
     };
 
     let own = node.quorum.image().cluster_id().to_owned();
-    assert!(matches!(send(&own, 2, 1).await, Reply::PreVoteGranted(false)));
+    assert!(matches!(
+        send(&own, 2, 1).await,
+        Reply::PreVoteGranted(false)
+    ));
     assert!(matches!(send("other", 2, 1).await, Reply::Rejected { .. }));
     assert!(matches!(send(&own, 2, 3).await, Reply::Rejected { .. }));
     assert!(matches!(send(&own, 1, 1).await, Reply::Rejected { .. }));

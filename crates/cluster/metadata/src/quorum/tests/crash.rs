@@ -24,7 +24,10 @@ fn life() -> Vec<Operation> {
         operations.push(match number % 3 {
             0 => create(&format!("t{number}"), 2),
             1 => alter(&number.to_string()),
-            _ => Operation::AllocateProducerIds { node: NODE, count: 10 },
+            _ => Operation::AllocateProducerIds {
+                node: NODE,
+                count: 10,
+            },
         });
     }
     operations
@@ -53,7 +56,10 @@ fn summary(image: &Image) -> Summary {
 }
 
 async fn start_on(disk: Arc<dyn env::Disk>) -> Result<Quorum, QuorumError> {
-    let env = Env { disk, ..Sim::new(1).env() };
+    let env = Env {
+        disk,
+        ..Sim::new(1).env()
+    };
     Quorum::start(env, PathBuf::from("/data/metadata"), NODE, config()).await
 }
 
@@ -81,7 +87,9 @@ enum Snapshots {
 /// operations and the image after the last of them.
 async fn live(disk: &Arc<SimDisk>, snapshots: Snapshots) -> (usize, Image) {
     let mut acknowledged = (0, Image::default());
-    let Ok(quorum) = start(disk).await else { return acknowledged };
+    let Ok(quorum) = start(disk).await else {
+        return acknowledged;
+    };
     for operation in life() {
         if quorum.submit(operation).await.is_err() {
             break;
@@ -118,16 +126,24 @@ async fn check(
     assert_eq!(found.cluster_id(), "crash", "{story}");
 
     let possible = &expected[acknowledged..expected.len().min(acknowledged + 2)];
-    assert!(possible.contains(&summary(&found)), "{story}: {found:?}, not one of {possible:?}");
+    assert!(
+        possible.contains(&summary(&found)),
+        "{story}: {found:?}, not one of {possible:?}"
+    );
     for topic in image.topics() {
         let now = found.topic(&topic.name).map(|topic| topic.id);
         assert_eq!(now, Some(topic.id), "{story}: topic {}", topic.name);
     }
 
-    quorum.submit(alter("after")).await.unwrap_or_else(|error| panic!("{story}: {error}"));
+    quorum
+        .submit(alter("after"))
+        .await
+        .unwrap_or_else(|error| panic!("{story}: {error}"));
     let later = content(&quorum);
     quorum.shutdown().await;
-    let quorum = start(disk).await.unwrap_or_else(|error| panic!("{story}, again: {error}"));
+    let quorum = start(disk)
+        .await
+        .unwrap_or_else(|error| panic!("{story}, again: {error}"));
     assert_eq!(content(&quorum), later, "{story}, again");
     quorum.shutdown().await;
 }
@@ -154,14 +170,20 @@ async fn check_cut(disk: &SimDisk, acknowledged: usize, expected: &[Summary], st
     match start_on(disk).await {
         Err(QuorumError::Open { reason }) => {
             assert!(known, "{story}: {reason}");
-            assert!(reason.contains(&newest.display().to_string()), "{story}: {reason}");
+            assert!(
+                reason.contains(&newest.display().to_string()),
+                "{story}: {reason}"
+            );
         }
         Err(error) => panic!("{story}: {error}"),
         Ok(quorum) => {
             assert!(!known, "{story}: a durable byte was truncated");
             let found = summary(&quorum.image());
             let possible = &expected[acknowledged.saturating_sub(1)..][..2];
-            assert!(possible.contains(&found), "{story}: {found:?}, not one of {possible:?}");
+            assert!(
+                possible.contains(&found),
+                "{story}: {found:?}, not one of {possible:?}"
+            );
             quorum.shutdown().await;
         }
     }
@@ -188,10 +210,20 @@ async fn crash_at_any_change_keeps_acknowledged_operations() {
     let (disk, expected) = undisturbed().await;
     let changes = disk.change_count();
     let names = env::Disk::read_dir(&*disk, Path::new("/data/metadata")).unwrap();
-    let count = |suffix: &str| names.iter().filter(|entry| entry.name.ends_with(suffix)).count();
+    let count = |suffix: &str| {
+        names
+            .iter()
+            .filter(|entry| entry.name.ends_with(suffix))
+            .count()
+    };
     assert_eq!(count(".snapshot"), 2, "{names:?}");
     assert!(count(".log") >= 2, "{names:?}");
-    assert!(names.iter().all(|entry| entry.name != "00000000000000000001.log"), "{names:?}");
+    assert!(
+        names
+            .iter()
+            .all(|entry| entry.name != "00000000000000000001.log"),
+        "{names:?}"
+    );
 
     let mut runs = 0;
     let mut known = 0;
@@ -217,10 +249,10 @@ async fn crash_at_any_change_keeps_acknowledged_operations() {
         known += u64::from(check_cut(&disk, acknowledged, &expected, &story).await);
         // Crash again during the next start. With `CrashLoss::Nothing`, only the process dies the
         // first time: the next start reads its unsynced data, which is still not on the disk.
-        for (first, again) in (1..=6)
-            .map(|again| (CrashLoss::Nothing, again))
-            .chain([(CrashLoss::Everything, 1 + stop % 7), (CrashLoss::Random(stop), 1 + stop % 7)])
-        {
+        for (first, again) in (1..=6).map(|again| (CrashLoss::Nothing, again)).chain([
+            (CrashLoss::Everything, 1 + stop % 7),
+            (CrashLoss::Random(stop), 1 + stop % 7),
+        ]) {
             let disk = after(&disk, first);
             disk.stop_at(again);
             if let Ok(quorum) = start(&disk).await {
@@ -251,7 +283,10 @@ async fn crash_at_any_change_keeps_acknowledged_operations() {
 async fn check_detects_syncs_that_do_nothing() {
     for lies in [false, true] {
         let disk = empty_disk();
-        let lying: Arc<dyn env::Disk> = Arc::new(Faulty { lies, ..Faulty::new(disk.clone()) });
+        let lying: Arc<dyn env::Disk> = Arc::new(Faulty {
+            lies,
+            ..Faulty::new(disk.clone())
+        });
         let quorum = start_on(lying).await.unwrap();
         for operation in life() {
             quorum.submit(operation).await.unwrap();
@@ -303,6 +338,9 @@ async fn failure_of_any_change_keeps_acknowledged_operations() {
     }
 
     // A run may end before it deletes the last unneeded segment, so some faults do not occur.
-    assert!(delivered * 10 > changes * 9, "{delivered} of {changes} faults occurred");
+    assert!(
+        delivered * 10 > changes * 9,
+        "{delivered} of {changes} faults occurred"
+    );
     println!("{} crashes over {changes} failed changes", changes * 2);
 }

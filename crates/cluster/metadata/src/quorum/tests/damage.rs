@@ -17,14 +17,21 @@ async fn unacknowledged_tail_is_truncated() {
     quorum.shutdown().await;
     let whole = test_dir.segment(1);
 
-    let steps = (kept..whole.len()).step_by(7).chain([kept, whole.len() - 1, whole.len()]);
+    let steps = (kept..whole.len())
+        .step_by(7)
+        .chain([kept, whole.len() - 1, whole.len()]);
     for cut in steps {
         let torn = test_dir.copy("torn-copy");
         torn.replace("durable-end", &claimed);
         torn.replace("00000000000000000001.log", &whole[..cut]);
         let quorum = torn.start().await;
         let expected = if cut == whole.len() { &after } else { &before };
-        assert_eq!(content(&quorum), *expected, "cut at {cut} of {}", whole.len());
+        assert_eq!(
+            content(&quorum),
+            *expected,
+            "cut at {cut} of {}",
+            whole.len()
+        );
 
         // The log accepts new entries.
         quorum.submit(alter("later")).await.unwrap();
@@ -62,7 +69,15 @@ async fn damage_to_the_last_frame_is_refused() {
     quorum.shutdown().await;
     let whole = test_dir.segment(1);
 
-    for cut in [0, 1, segment::HEADER_LEN, whole.len() / 2, kept, kept + 9, whole.len() - 1] {
+    for cut in [
+        0,
+        1,
+        segment::HEADER_LEN,
+        whole.len() / 2,
+        kept,
+        kept + 9,
+        whole.len() - 1,
+    ] {
         test_dir.replace(NAME, &whole[..cut]);
         check_refused(&test_dir, NAME, &format!("cut to {cut} of {}", whole.len())).await;
         assert_eq!(test_dir.segment(1), whole[..cut], "the segment was changed");
@@ -74,7 +89,11 @@ async fn damage_to_the_last_frame_is_refused() {
         check_refused(&test_dir, NAME, &format!("a flipped bit at {place}")).await;
         assert_eq!(test_dir.segment(1), damaged, "the segment was changed");
     }
-    test_dir.env.disk.remove_file(&test_dir.dir.join(NAME)).unwrap();
+    test_dir
+        .env
+        .disk
+        .remove_file(&test_dir.dir.join(NAME))
+        .unwrap();
     check_refused(&test_dir, NAME, "the segment is gone").await;
 
     // Extra bytes after the durable end look like the next frame after a crash, and are truncated.
@@ -100,7 +119,11 @@ async fn missing_or_damaged_durable_end_loses_nothing() {
     for spoilt in [None, Some(&flipped[..]), Some(&claimed[..7]), Some(&[])] {
         match spoilt {
             Some(bytes) => test_dir.replace("durable-end", bytes),
-            None => test_dir.env.disk.remove_file(&test_dir.dir.join("durable-end")).unwrap(),
+            None => test_dir
+                .env
+                .disk
+                .remove_file(&test_dir.dir.join("durable-end"))
+                .unwrap(),
         }
 
         let quorum = test_dir.start().await;
@@ -125,9 +148,14 @@ async fn damage_before_the_last_frame_is_refused() {
     create_topic(&quorum, "t").await;
     quorum.shutdown().await;
     let whole = test_dir.segment(1);
-    for place in
-        [0, 20, segment::HEADER_LEN, segment::HEADER_LEN + 5, segment::HEADER_LEN + 30, kept - 1]
-    {
+    for place in [
+        0,
+        20,
+        segment::HEADER_LEN,
+        segment::HEADER_LEN + 5,
+        segment::HEADER_LEN + 30,
+        kept - 1,
+    ] {
         let mut damaged = whole.clone();
         damaged[place] ^= 0x10;
         test_dir.write("00000000000000000001.log", 0, &damaged);
@@ -143,13 +171,21 @@ async fn damage_before_the_last_frame_is_refused() {
     test_dir.write("00000000000000000001.log", 0, &whole);
     test_dir.start().await.shutdown().await;
 
-    let vote = test_dir.env.disk.read(&test_dir.dir.join("vote"), 100).unwrap();
+    let vote = test_dir
+        .env
+        .disk
+        .read(&test_dir.dir.join("vote"), 100)
+        .unwrap();
     test_dir.write("vote", 12, b"x");
     assert!(matches!(
         test_dir.try_start(QuorumConfig::default()).await,
         Err(QuorumError::Open { .. })
     ));
-    test_dir.env.disk.remove_file(&test_dir.dir.join("vote")).unwrap();
+    test_dir
+        .env
+        .disk
+        .remove_file(&test_dir.dir.join("vote"))
+        .unwrap();
     assert!(matches!(
         test_dir.try_start(QuorumConfig::default()).await,
         Err(QuorumError::Open { .. })

@@ -29,7 +29,13 @@ pub(super) struct Faulty {
 
 impl Faulty {
     pub(super) fn new(disk: Arc<dyn env::Disk>) -> Faulty {
-        Faulty { disk, fails: Arc::default(), lies: false, vanishes: false, hold: Hold::default() }
+        Faulty {
+            disk,
+            fails: Arc::default(),
+            lies: false,
+            vanishes: false,
+            hold: Hold::default(),
+        }
     }
 }
 
@@ -54,7 +60,11 @@ impl env::File for FaultyFile {
         if self.fails.load(Ordering::Relaxed) {
             return Err(std::io::Error::other("the disk is gone"));
         }
-        if self.lies { Ok(()) } else { self.file.sync_data() }
+        if self.lies {
+            Ok(())
+        } else {
+            self.file.sync_data()
+        }
     }
     fn set_len(&self, len: u64) -> std::io::Result<()> {
         self.file.set_len(len)
@@ -77,7 +87,11 @@ impl env::Disk for Faulty {
     fn open(&self, path: &Path, mode: OpenMode) -> std::io::Result<Arc<dyn env::File>> {
         let file = self.disk.open(path, mode)?;
         let lies = self.lies && path.extension().is_some_and(|kind| kind == "log");
-        Ok(Arc::new(FaultyFile { file, fails: self.fails.clone(), lies }))
+        Ok(Arc::new(FaultyFile {
+            file,
+            fails: self.fails.clone(),
+            lies,
+        }))
     }
     fn create_dir_all(&self, path: &Path) -> std::io::Result<()> {
         self.disk.create_dir_all(path)

@@ -9,16 +9,27 @@ async fn start(disk: &Arc<SimDisk>) -> Quorum {
     // Each process draws other topic ids.
     static SEED: AtomicU32 = AtomicU32::new(1);
     let sim = Sim::new(SEED.fetch_add(1, Ordering::Relaxed).into());
-    let env = Env { disk: Arc::new(disk.for_new_process()), ..sim.env() };
-    let config = QuorumConfig { segment_bytes: 2000, ..QuorumConfig::default() };
-    Quorum::start(env, PathBuf::from("/metadata"), NODE, config).await.unwrap()
+    let env = Env {
+        disk: Arc::new(disk.for_new_process()),
+        ..sim.env()
+    };
+    let config = QuorumConfig {
+        segment_bytes: 2000,
+        ..QuorumConfig::default()
+    };
+    Quorum::start(env, PathBuf::from("/metadata"), NODE, config)
+        .await
+        .unwrap()
 }
 
 /// Starts like a broker: fences the previous process and registers this one.
 async fn start_and_register(disk: &Arc<SimDisk>) -> Quorum {
     let quorum = start(disk).await;
     if let Some(before) = quorum.image().broker(NODE).filter(|before| !before.fenced) {
-        let fence = Operation::FenceBroker { node: NODE, epoch: before.epoch };
+        let fence = Operation::FenceBroker {
+            node: NODE,
+            epoch: before.epoch,
+        };
         quorum.submit(fence).await.unwrap();
     }
 
@@ -51,12 +62,18 @@ async fn killed(topics: usize) -> Arc<SimDisk> {
 }
 
 fn topics(quorum: &Quorum) -> Vec<String> {
-    quorum.image().topics().map(|topic| topic.name.to_string()).collect()
+    quorum
+        .image()
+        .topics()
+        .map(|topic| topic.name.to_string())
+        .collect()
 }
 
 async fn delete(quorum: &Quorum, name: &str) -> Result<Outcome, QuorumError> {
     let id = quorum.image().topic(name).unwrap().id;
-    quorum.submit(Operation::DeleteTopics { ids: vec![id] }).await
+    quorum
+        .submit(Operation::DeleteTopics { ids: vec![id] })
+        .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -176,14 +193,23 @@ async fn a_snapshot_without_room_is_still_there_for_other_nodes() {
         .await
         .unwrap();
     assert!(
-        snapshot::read_newest(&*disk, Path::new("/metadata")).unwrap().is_none(),
+        snapshot::read_newest(&*disk, Path::new("/metadata"))
+            .unwrap()
+            .is_none(),
         "the disk had room"
     );
 
-    let offered = raft.get_snapshot().await.unwrap().expect("a snapshot to send");
+    let offered = raft
+        .get_snapshot()
+        .await
+        .unwrap()
+        .expect("a snapshot to send");
     assert_eq!(offered.meta.last_log_id, built.snapshot);
     assert_eq!(
-        snapshot::Snapshot::decode(offered.snapshot.get_ref()).unwrap().image.topic_count(),
+        snapshot::Snapshot::decode(offered.snapshot.get_ref())
+            .unwrap()
+            .image
+            .topic_count(),
         2
     );
     quorum.shutdown().await;
@@ -205,7 +231,11 @@ async fn a_frame_that_a_full_disk_has_cut_short_is_no_damage_after_a_power_loss(
             let crashed = Arc::new(disk.duplicate());
             crashed.crash(CrashLoss::Random(seed));
             let quorum = start(&crashed).await;
-            assert_eq!(topics(&quorum).len(), count + 1, "{count} topics, seed {seed}");
+            assert_eq!(
+                topics(&quorum).len(),
+                count + 1,
+                "{count} topics, seed {seed}"
+            );
             quorum.shutdown().await;
         }
     }

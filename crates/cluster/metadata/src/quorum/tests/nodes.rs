@@ -37,7 +37,9 @@ pub(super) struct TestCluster {
 impl TestCluster {
     pub(super) fn new(name: &str, nodes: usize) -> TestCluster {
         TestCluster {
-            dirs: (1..=nodes).map(|node| TestDir::new(&format!("{name}-{node}"))).collect(),
+            dirs: (1..=nodes)
+                .map(|node| TestDir::new(&format!("{name}-{node}")))
+                .collect(),
             cut: Cut::default(),
             late: Late::default(),
             config: QuorumConfig::default(),
@@ -73,13 +75,24 @@ impl TestCluster {
             let serving = quorum.link().clone();
             tokio::spawn(async move {
                 while let Ok((stream, _)) = listener.accept().await {
-                    tokio::spawn(serve(stream, serving.clone(), id, cut.clone(), late.clone()));
+                    tokio::spawn(serve(
+                        stream,
+                        serving.clone(),
+                        id,
+                        cut.clone(),
+                        late.clone(),
+                    ));
                 }
             });
             (address, quorum)
         });
         let (address, quorum) = opening.await.unwrap();
-        TestNode { id, address, quorum, runtime }
+        TestNode {
+            id,
+            address,
+            quorum,
+            runtime,
+        }
     }
 
     pub(super) async fn start(&self, id: i32, join: &[String]) -> TestNode {
@@ -93,7 +106,11 @@ impl TestCluster {
     pub(super) async fn start_all(&self) -> Vec<TestNode> {
         let mut nodes: Vec<TestNode> = Vec::new();
         for id in 1..=i32::try_from(self.dirs.len()).unwrap() {
-            let join: Vec<String> = nodes.iter().map(|node| node.address.clone()).take(1).collect();
+            let join: Vec<String> = nodes
+                .iter()
+                .map(|node| node.address.clone())
+                .take(1)
+                .collect();
             nodes.push(self.start(id, &join).await);
         }
         nodes
@@ -113,7 +130,11 @@ impl TestNode {
         let incarnation = uuid::Builder::from_random_bytes(Env::system().random.id()).into_uuid();
         let operation = Operation::RegisterBroker {
             node: self.id,
-            previous_epoch: self.quorum.image().broker(self.id).map(|broker| broker.epoch),
+            previous_epoch: self
+                .quorum
+                .image()
+                .broker(self.id)
+                .map(|broker| broker.epoch),
             incarnation,
             endpoints: vec![endpoint],
             rack: None,
@@ -122,7 +143,10 @@ impl TestNode {
             fenced: false,
         };
         let outcome = self.quorum.submit(operation).await;
-        assert!(matches!(outcome, Ok(Outcome::BrokerRegistered(Ok(_)))), "{outcome:?}");
+        assert!(
+            matches!(outcome, Ok(Outcome::BrokerRegistered(Ok(_)))),
+            "{outcome:?}"
+        );
         self.quorum.confirm_data_directory().await.unwrap();
     }
 
@@ -143,7 +167,9 @@ impl TestNode {
 
     /// Like [`TestNode::kill`], and waits until nothing touches the files any more.
     pub(super) async fn kill_and_wait(self) {
-        let TestNode { quorum, runtime, .. } = self;
+        let TestNode {
+            quorum, runtime, ..
+        } = self;
         drop(quorum);
         let ended = move || runtime.shutdown_timeout(Duration::from_secs(5));
         env::blocking(ended).await.unwrap();
@@ -159,7 +185,10 @@ impl TestNode {
 pub(super) async fn until(what: &str, mut done: impl FnMut() -> bool) -> Duration {
     let clock = Env::system().clock;
     while !done() {
-        assert!(clock.monotonic() < Duration::from_secs(20), "{what}: not after 20 s");
+        assert!(
+            clock.monotonic() < Duration::from_secs(20),
+            "{what}: not after 20 s"
+        );
         env::clock::sleep(Duration::from_millis(1)).await;
     }
     clock.monotonic()
@@ -190,11 +219,20 @@ async fn serve(
     stream.read_exact(&mut request).await.ok()?;
     let mut request = request.into();
     frame::decode_request_header(&mut request).unwrap();
-    let hello = Hello::decode(&EnvelopeRequest::decode_exact(request, 0).unwrap().request_data)?;
+    let hello = Hello::decode(
+        &EnvelopeRequest::decode_exact(request, 0)
+            .unwrap()
+            .request_data,
+    )?;
     let response = frame::encode_response(0, 0, &EnvelopeResponse::default()).unwrap();
     stream.write_all(&response.to_bytes()?).await.ok()?;
 
-    let is_cut = || [Some(id), hello.from].iter().flatten().any(|node| cut.lock().contains(node));
+    let is_cut = || {
+        [Some(id), hello.from]
+            .iter()
+            .flatten()
+            .any(|node| cut.lock().contains(node))
+    };
     let is_late = || hello.class == TrafficClass::Consensus && late.lock().contains(&id);
     let (near, far) = tokio::io::duplex(1 << 16);
     let (from_dialer, to_dialer) = tokio::io::split(stream);
@@ -215,7 +253,11 @@ async fn carry(
 ) -> Option<()> {
     let mut chunk = vec![0; 1 << 16];
     loop {
-        let count = source.read(&mut chunk).await.ok().filter(|count| *count > 0)?;
+        let count = source
+            .read(&mut chunk)
+            .await
+            .ok()
+            .filter(|count| *count > 0)?;
         if is_cut() {
             std::future::pending::<()>().await;
         }

@@ -10,7 +10,10 @@ async fn committed_operations_survive_a_restart() {
     assert_eq!(quorum.image().controller(), Some(NODE));
     let registered = quorum.submit(register()).await.unwrap();
     let version = quorum.image().version();
-    assert_eq!(registered, Outcome::BrokerRegistered(Ok(i64::try_from(version).unwrap())));
+    assert_eq!(
+        registered,
+        Outcome::BrokerRegistered(Ok(i64::try_from(version).unwrap()))
+    );
     let id = create_topic(&quorum, "t").await;
     let topic = quorum.image().topic("t").unwrap().clone();
     assert_eq!((topic.id, topic.partitions.len()), (id, 3));
@@ -50,8 +53,12 @@ async fn start_makes_few_disk_changes() {
     let mut changes = Vec::new();
     for round in 0..6 {
         let before = sim.disk.change_count();
-        let quorum =
-            Quorum::start(env.clone(), "/data/metadata".into(), NODE, QuorumConfig::default());
+        let quorum = Quorum::start(
+            env.clone(),
+            "/data/metadata".into(),
+            NODE,
+            QuorumConfig::default(),
+        );
         let quorum = quorum.await.unwrap();
         changes.push(sim.disk.change_count() - before);
         if round == 0 {
@@ -63,7 +70,10 @@ async fn start_makes_few_disk_changes() {
     println!("{changes:?}");
     let again = changes.split_off(1);
     assert!(changes[0] <= 40, "first start: {changes:?}");
-    assert!(again.iter().all(|changes| *changes <= 10), "later ones: {again:?}");
+    assert!(
+        again.iter().all(|changes| *changes <= 10),
+        "later ones: {again:?}"
+    );
 }
 
 /// Prints the start time and the cost of creating a topic with 10,000 topics.
@@ -77,13 +87,21 @@ async fn many_topics_start_quickly() {
         let topics = (0..500)
             .map(|number| NewTopic {
                 name: format!("topic-{hundred}-{number}"),
-                placement: Placement::Spread { partitions: 2, replication_factor: 1 },
+                placement: Placement::Spread {
+                    partitions: 2,
+                    replication_factor: 1,
+                },
                 configs: BTreeMap::new(),
                 internal: false,
                 has_fixed_replication_factor: false,
             })
             .collect();
-        let done = quorum.submit(Operation::CreateTopics { topics, directories: None }).await;
+        let done = quorum
+            .submit(Operation::CreateTopics {
+                topics,
+                directories: None,
+            })
+            .await;
         assert!(
             matches!(done, Ok(Outcome::TopicsCreated(results)) if results.iter().all(Result::is_ok))
         );
@@ -99,7 +117,10 @@ async fn many_topics_start_quickly() {
     quorum.shutdown().await;
     let begun = clock.monotonic();
     let quorum = test_dir.start().await;
-    println!("10,000 topics: start {:?}, create one {each:?}", clock.monotonic() - begun);
+    println!(
+        "10,000 topics: start {:?}, create one {each:?}",
+        clock.monotonic() - begun
+    );
     assert_eq!(content(&quorum), before);
     quorum.shutdown().await;
 }
@@ -135,14 +156,23 @@ async fn interrupted_first_start_is_completed() {
     }
 
     assert!(ends.len() >= 5, "voters, first entry, cluster id: {ends:?}");
-    let vote = test_dir.env.disk.read(&test_dir.dir.join("vote"), 100).unwrap();
+    let vote = test_dir
+        .env
+        .disk
+        .read(&test_dir.dir.join("vote"), 100)
+        .unwrap();
     for end in ends {
         for with_vote in [false, true] {
             // The voter set is logged before the vote is written, and the other entries come after
             // the vote.
-            let entries = segment::read_frame(&whole[segment::HEADER_LEN..]).unwrap().1;
-            let possible =
-                if with_vote { end >= entries } else { end <= segment::HEADER_LEN + entries };
+            let entries = segment::read_frame(&whole[segment::HEADER_LEN..])
+                .unwrap()
+                .1;
+            let possible = if with_vote {
+                end >= entries
+            } else {
+                end <= segment::HEADER_LEN + entries
+            };
             if !possible || (with_vote && end < segment::HEADER_LEN + entries) {
                 continue;
             }
@@ -155,7 +185,11 @@ async fn interrupted_first_start_is_completed() {
             }
 
             let quorum = copy.start().await;
-            assert_eq!(quorum.image().cluster_id().len(), 22, "end {end}, vote {with_vote}");
+            assert_eq!(
+                quorum.image().cluster_id().len(),
+                22,
+                "end {end}, vote {with_vote}"
+            );
             quorum.submit(register()).await.unwrap();
             let before = content(&quorum);
             quorum.shutdown().await;

@@ -10,20 +10,30 @@ use crate::quorum::opened::{OpenedFiles, StoredFiles};
 #[tokio::test]
 async fn snapshots_replace_the_log() {
     let test_dir = TestDir::new("snapshot");
-    let config = QuorumConfig { snapshot_entries: 40, ..QuorumConfig::default() };
+    let config = QuorumConfig {
+        snapshot_entries: 40,
+        ..QuorumConfig::default()
+    };
     let quorum = test_dir.try_start(config.clone()).await.unwrap();
     quorum.submit(register()).await.unwrap();
     for round in 0..100 {
         let id = create_topic(&quorum, "t").await;
         if round < 99 {
-            quorum.submit(Operation::DeleteTopics { ids: vec![id] }).await.unwrap();
+            quorum
+                .submit(Operation::DeleteTopics { ids: vec![id] })
+                .await
+                .unwrap();
         }
         snapshots_done(&quorum, &config).await.unwrap();
     }
     let before = content(&quorum);
     quorum.shutdown().await;
     let snapshots = || -> Vec<String> {
-        test_dir.names().into_iter().filter(|name| name.ends_with(".snapshot")).collect()
+        test_dir
+            .names()
+            .into_iter()
+            .filter(|name| name.ends_with(".snapshot"))
+            .collect()
     };
     assert_eq!(snapshots().len(), 2, "{:?}", test_dir.names());
 
@@ -42,10 +52,16 @@ async fn snapshots_replace_the_log() {
 #[tokio::test]
 async fn log_size_triggers_a_snapshot() {
     let test_dir = TestDir::new("bytes");
-    let config = QuorumConfig { snapshot_log_bytes: 50_000, ..QuorumConfig::default() };
+    let config = QuorumConfig {
+        snapshot_log_bytes: 50_000,
+        ..QuorumConfig::default()
+    };
     let quorum = test_dir.try_start(config).await.unwrap();
     for round in 0..5 {
-        quorum.submit(alter(&round.to_string().repeat(20_000))).await.unwrap();
+        quorum
+            .submit(alter(&round.to_string().repeat(20_000)))
+            .await
+            .unwrap();
     }
 
     quorum
@@ -83,16 +99,26 @@ async fn truncated_entries_stay_truncated() {
         payload: openraft::EntryPayload::Blank,
     };
     let ids = |log: &recovery::RecoveredLog| -> Vec<(u64, u64)> {
-        log.entries.iter().map(|entry| (entry.log_id.leader_id.term, entry.log_id.index)).collect()
+        log.entries
+            .iter()
+            .map(|entry| (entry.log_id.leader_id.term, entry.log_id.index))
+            .collect()
     };
     let recovered = || recovery::recover(&*test_dir.env.disk, &test_dir.dir).unwrap();
     let mut opened = open_files(&test_dir);
     let log = &mut opened.log;
-    log.blocking_append((0..10).map(|index| blank(1, index))).await.unwrap();
+    log.blocking_append((0..10).map(|index| blank(1, index)))
+        .await
+        .unwrap();
     log.truncate(types::log_id(1, NODE, 6)).await.unwrap();
-    assert_eq!(ids(&recovered()), (0..6).map(|index| (1, index)).collect::<Vec<_>>());
+    assert_eq!(
+        ids(&recovered()),
+        (0..6).map(|index| (1, index)).collect::<Vec<_>>()
+    );
 
-    log.blocking_append((6..8).map(|index| blank(2, index))).await.unwrap();
+    log.blocking_append((6..8).map(|index| blank(2, index)))
+        .await
+        .unwrap();
     log.truncate(types::log_id(1, NODE, 3)).await.unwrap();
     log.blocking_append([blank(3, 3)]).await.unwrap();
     assert_eq!(ids(&recovered()), [(1, 0), (1, 1), (1, 2), (3, 3)]);
@@ -104,10 +130,18 @@ async fn truncated_entries_stay_truncated() {
     log.blocking_append([blank(3, 51)]).await.unwrap();
     assert_eq!(ids(&recovered()), [(3, 51)]);
     // A missing segment in the middle is detected.
-    test_dir.env.disk.remove_file(&segment::path(&test_dir.dir, 2)).unwrap();
+    test_dir
+        .env
+        .disk
+        .remove_file(&segment::path(&test_dir.dir, 2))
+        .unwrap();
     let missing = recovery::recover(&*test_dir.env.disk, &test_dir.dir);
     assert!(missing.is_err(), "{missing:?}");
-    opened.writer.run(|done| WriterCommand::Stop { done }).await.unwrap();
+    opened
+        .writer
+        .run(|done| WriterCommand::Stop { done })
+        .await
+        .unwrap();
 }
 
 /// openraft purges up to a snapshot at its start, if the crash came before it had truncated the log.
@@ -120,7 +154,11 @@ async fn a_snapshot_of_a_later_term_replaces_a_longer_log() {
         payload: openraft::EntryPayload::Blank,
     };
     let mut opened = open_files(&test_dir);
-    opened.log.blocking_append((0..10).map(|index| blank(1, index))).await.unwrap();
+    opened
+        .log
+        .blocking_append((0..10).map(|index| blank(1, index)))
+        .await
+        .unwrap();
 
     opened.log.purge(types::log_id(2, NODE, 5)).await.unwrap();
     opened.log.blocking_append([blank(2, 6)]).await.unwrap();
@@ -128,15 +166,21 @@ async fn a_snapshot_of_a_later_term_replaces_a_longer_log() {
     let recovered = recovery::recover(&*test_dir.env.disk, &test_dir.dir).unwrap();
     let ids = Vec::from_iter(recovered.entries.iter().map(|entry| entry.log_id));
     assert_eq!(ids, [types::log_id(2, NODE, 6)]);
-    opened.writer.run(|done| WriterCommand::Stop { done }).await.unwrap();
+    opened
+        .writer
+        .run(|done| WriterCommand::Stop { done })
+        .await
+        .unwrap();
 }
 
 #[tokio::test]
 async fn nothing_is_acknowledged_after_a_failed_sync() {
     let mut test_dir = TestDir::new("failing");
     let fails = Arc::new(std::sync::atomic::AtomicBool::new(false));
-    test_dir.env.disk =
-        Arc::new(Faulty { fails: fails.clone(), ..Faulty::new(test_dir.env.disk.clone()) });
+    test_dir.env.disk = Arc::new(Faulty {
+        fails: fails.clone(),
+        ..Faulty::new(test_dir.env.disk.clone())
+    });
 
     let quorum = test_dir.start().await;
     quorum.submit(register()).await.unwrap();
@@ -151,8 +195,15 @@ async fn nothing_is_acknowledged_after_a_failed_sync() {
 
     fails.store(false, Ordering::Relaxed);
     let result = quorum.submit(create("u", 1)).await;
-    assert!(matches!(result, Err(QuorumError::Storage { .. })), "{result:?}");
-    assert_eq!(content(&quorum), before, "an operation that was not durable became visible");
+    assert!(
+        matches!(result, Err(QuorumError::Storage { .. })),
+        "{result:?}"
+    );
+    assert_eq!(
+        content(&quorum),
+        before,
+        "an operation that was not durable became visible"
+    );
 
     quorum.shutdown().await;
     // The disk works again. The failed entry may be there, but the later one was never written.
@@ -181,7 +232,10 @@ async fn shutdown_waits_for_a_snapshot_in_progress() {
     let the_rest = async {
         let probe = || {
             let (done, _) = oneshot::channel();
-            WriterCommand::Purge { upto: types::log_id(0, NODE, 0), done }
+            WriterCommand::Purge {
+                upto: types::log_id(0, NODE, 0),
+                done,
+            }
         };
         while quorum.inner.writer.send(probe()).is_ok() {
             tokio::task::yield_now().await;
@@ -194,7 +248,13 @@ async fn shutdown_waits_for_a_snapshot_in_progress() {
         () = &mut stop => panic!("shutdown returned while a snapshot was being written"),
         () = the_rest => {}
     }
-    let snapshots = || test_dir.names().iter().filter(|name| name.ends_with(".snapshot")).count();
+    let snapshots = || {
+        test_dir
+            .names()
+            .iter()
+            .filter(|name| name.ends_with(".snapshot"))
+            .count()
+    };
     assert_eq!(snapshots(), 0);
     go_on.send(()).unwrap();
     stop.await;
@@ -211,7 +271,10 @@ fn deleting_a_missing_snapshot_is_not_an_error() {
     let test_dir = TestDir::new("gone");
     let env = &test_dir.env;
     env.disk.create_dir_all(&test_dir.dir).unwrap();
-    let vanishing = Faulty { vanishes: true, ..Faulty::new(env.disk.clone()) };
+    let vanishing = Faulty {
+        vanishes: true,
+        ..Faulty::new(env.disk.clone())
+    };
     for index in 1..=4 {
         let last = Some(types::log_id(1, NODE, index));
         let kept = snapshot::write(&vanishing, &test_dir.dir, last, b"content").unwrap();

@@ -25,14 +25,22 @@ async fn changes_arrive_complete_and_in_order() {
     let mut image = watch.image().clone();
     let mut created = 0;
     while let Some(change) = watch.next().await {
-        assert_eq!(change.image.version(), image.version() + 1, "a change is missing");
+        assert_eq!(
+            change.image.version(),
+            image.version() + 1,
+            "a change is missing"
+        );
         assert_eq!(*change.delta, Delta::between(&image, &change.image));
         created += change.delta.topics_created.len();
         image = change.image;
     }
     assert_eq!(created, 50);
     assert_eq!(image, end);
-    assert!(end.version() < 50, "no operations shared an entry: {}", end.version());
+    assert!(
+        end.version() < 50,
+        "no operations shared an entry: {}",
+        end.version()
+    );
 }
 
 #[tokio::test]
@@ -40,7 +48,11 @@ async fn observers_run_before_submit_returns() {
     struct Seen(Mutex<Vec<String>>);
     impl Observer for Seen {
         fn changed(&self, change: &Change) {
-            let names = change.delta.topics_created.iter().map(|topic| topic.name.to_string());
+            let names = change
+                .delta
+                .topics_created
+                .iter()
+                .map(|topic| topic.name.to_string());
             self.0.lock().extend(names);
         }
     }
@@ -49,7 +61,10 @@ async fn observers_run_before_submit_returns() {
     let quorum = test_dir.start().await;
     quorum.submit(register()).await.unwrap();
     let seen = Arc::new(Seen(Mutex::default()));
-    assert_eq!(quorum.observe(seen.clone()).version(), quorum.image().version());
+    assert_eq!(
+        quorum.observe(seen.clone()).version(),
+        quorum.image().version()
+    );
 
     for name in ["a", "b", "c"] {
         create_topic(&quorum, name).await;
@@ -66,7 +81,9 @@ async fn refused_items_are_part_of_the_outcome() {
     create_topic(&quorum, "t").await;
     let version = quorum.image().version();
     let again = quorum.submit(create("t", 3)).await.unwrap();
-    let refused = ControllerError::TopicExists { name: "t".to_owned() };
+    let refused = ControllerError::TopicExists {
+        name: "t".to_owned(),
+    };
     assert_eq!(again, Outcome::TopicsCreated(vec![Err(refused)]));
     assert_eq!(quorum.image().version(), version, "a refusal was written");
     quorum.shutdown().await;
@@ -79,13 +96,26 @@ async fn outdated_records_are_skipped() {
     quorum.submit(register()).await.unwrap();
     let mut watch = quorum.watch();
     let image = quorum.image();
-    let records = vec![crate::MetadataRecord::Feature { name: "f".to_owned(), level: 1 }];
+    let records = vec![crate::MetadataRecord::Feature {
+        name: "f".to_owned(),
+        level: 1,
+    }];
     let batch = |base| Batch::new(base, Arc::new(records.clone()));
-    let late = quorum.inner.raft.client_write(batch(image.version() - 1)).await.unwrap();
+    let late = quorum
+        .inner
+        .raft
+        .client_write(batch(image.version() - 1))
+        .await
+        .unwrap();
     assert_eq!(late.data, types::Applied::Outdated);
     assert!(quorum.image().features().is_empty());
 
-    let right = quorum.inner.raft.client_write(batch(image.version() + 1)).await.unwrap();
+    let right = quorum
+        .inner
+        .raft
+        .client_write(batch(image.version() + 1))
+        .await
+        .unwrap();
     assert_eq!(right.data, types::Applied::Replayed);
     assert_eq!(quorum.image().features().len(), 1);
     assert!(watch.next().await.unwrap().delta.is_empty());
@@ -94,7 +124,11 @@ async fn outdated_records_are_skipped() {
     let before = content(&quorum);
     quorum.shutdown().await;
     let quorum = test_dir.start().await;
-    assert_eq!(content(&quorum), before, "replay after a restart gave a different image");
+    assert_eq!(
+        content(&quorum),
+        before,
+        "replay after a restart gave a different image"
+    );
     quorum.shutdown().await;
 }
 
@@ -107,16 +141,25 @@ async fn oversized_operation_is_refused_without_affecting_others() {
     let topics = (0..1_100)
         .map(|number| NewTopic {
             name: format!("t{number}"),
-            placement: Placement::Spread { partitions: 1, replication_factor: 1 },
+            placement: Placement::Spread {
+                partitions: 1,
+                replication_factor: 1,
+            },
             configs: BTreeMap::from([("k".to_owned(), value.clone())]),
             internal: false,
             has_fixed_replication_factor: false,
         })
         .collect();
 
-    let large = Operation::CreateTopics { topics, directories: None };
+    let large = Operation::CreateTopics {
+        topics,
+        directories: None,
+    };
     let (large, small) = tokio::join!(quorum.submit(large), quorum.submit(create("s", 1)));
-    assert!(matches!(large, Err(QuorumError::TooLarge { .. })), "{large:?}");
+    assert!(
+        matches!(large, Err(QuorumError::TooLarge { .. })),
+        "{large:?}"
+    );
     assert!(small.is_ok(), "{small:?}");
     assert_eq!(quorum.image().topic_count(), 1);
 

@@ -63,7 +63,11 @@ impl Controller {
             isr: replicas,
         };
         let nodes = vec![(0, true); node_count];
-        Controller { versions: vec![Version { image, nodes }], elections: 0, min_in_sync: 1 }
+        Controller {
+            versions: vec![Version { image, nodes }],
+            elections: 0,
+            min_in_sync: 1,
+        }
     }
 
     pub fn latest(&self) -> &Version {
@@ -80,14 +84,22 @@ impl Controller {
         change(&mut next);
         let previous = &self.latest().image;
         let image = &mut next.image;
-        let candidates = previous.isr.iter().chain(image.election_state.eligible.iter()).copied();
-        let mut eligible: Vec<NodeId> =
-            candidates.filter(|node| !image.isr.contains(node) && Some(*node) != lost).collect();
+        let candidates = previous
+            .isr
+            .iter()
+            .chain(image.election_state.eligible.iter())
+            .copied();
+        let mut eligible: Vec<NodeId> = candidates
+            .filter(|node| !image.isr.contains(node) && Some(*node) != lost)
+            .collect();
         eligible.dedup();
 
         let can_commit = image.leader.is_some() && image.isr.len() >= self.min_in_sync;
-        image.election_state.eligible =
-            if can_commit { NodeList::default() } else { eligible.as_slice().into() };
+        image.election_state.eligible = if can_commit {
+            NodeList::default()
+        } else {
+            eligible.as_slice().into()
+        };
         if next.image != self.latest().image {
             next.image.partition_epoch += 1;
         }
@@ -103,8 +115,12 @@ impl Controller {
             next.nodes[node].1 = false;
             let image = &mut next.image;
             if image.isr.len() > 1 {
-                image.isr =
-                    image.isr.iter().copied().filter(|member| *member != node_id(node)).collect();
+                image.isr = image
+                    .isr
+                    .iter()
+                    .copied()
+                    .filter(|member| *member != node_id(node))
+                    .collect();
             }
             if image.leader == Some(node_id(node)) {
                 elect_leader(next);
@@ -117,7 +133,10 @@ impl Controller {
         self.change(|next| {
             next.nodes[node].1 = true;
             if next.image.leader.is_none()
-                && next.image.isr_and_elr().any(|replica| replica == node_id(node))
+                && next
+                    .image
+                    .isr_and_elr()
+                    .any(|replica| replica == node_id(node))
             {
                 elect_leader(next);
             }
@@ -138,8 +157,11 @@ impl Controller {
 
     /// Deposes the leader of `epoch`, because a follower has committed records that it lacks.
     pub fn depose_leader(&mut self, epoch: LeaderEpoch) {
-        if let Some(leader) =
-            self.latest().image.leader.filter(|_| self.latest().image.leader_epoch == epoch)
+        if let Some(leader) = self
+            .latest()
+            .image
+            .leader
+            .filter(|_| self.latest().image.leader_epoch == epoch)
         {
             self.change_without(Some(leader), |next| remove_lost_replica(next, leader));
         }
@@ -206,9 +228,19 @@ impl Controller {
 /// Removes a replica that lost its log from the ISR and from the eligible replicas, and elects another leader if it led.
 fn remove_lost_replica(next: &mut Version, node: NodeId) {
     let image = &mut next.image;
-    image.isr = image.isr.iter().copied().filter(|member| *member != node).collect();
-    image.election_state.eligible =
-        image.election_state.eligible.iter().copied().filter(|replica| *replica != node).collect();
+    image.isr = image
+        .isr
+        .iter()
+        .copied()
+        .filter(|member| *member != node)
+        .collect();
+    image.election_state.eligible = image
+        .election_state
+        .eligible
+        .iter()
+        .copied()
+        .filter(|replica| *replica != node)
+        .collect();
     if image.leader == Some(node) {
         elect_leader(next);
     }

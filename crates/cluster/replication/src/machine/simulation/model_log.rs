@@ -38,7 +38,9 @@ impl ModelLog {
     }
 
     pub fn get(&self, offset: i64) -> Option<Entry> {
-        self.entries.get(usize::try_from(offset - self.start).ok()?).copied()
+        self.entries
+            .get(usize::try_from(offset - self.start).ok()?)
+            .copied()
     }
 
     pub fn read_from(&self, offset: i64, count: usize) -> Vec<Entry> {
@@ -71,19 +73,25 @@ impl ModelLog {
     }
 
     pub fn truncate(&mut self, to: i64) {
-        self.entries.truncate(usize::try_from(to - self.start).unwrap());
+        self.entries
+            .truncate(usize::try_from(to - self.start).unwrap());
         self.durable = self.durable.min(to);
         self.epochs.truncate_from_end(Offset(to));
     }
 
     pub fn restart_at(&mut self, start: i64) {
-        *self = ModelLog { start, durable: start, ..ModelLog::default() };
+        *self = ModelLog {
+            start,
+            durable: start,
+            ..ModelLog::default()
+        };
     }
 
     pub fn advance_start(&mut self, to: i64) {
         if to > self.start {
             self.sync();
-            self.entries.drain(..usize::try_from(to - self.start).unwrap());
+            self.entries
+                .drain(..usize::try_from(to - self.start).unwrap());
             self.start = to;
             self.epochs.truncate_from_start(Offset(to));
         }
@@ -91,7 +99,10 @@ impl ModelLog {
 
     pub fn ends(&self, is_relaxed: bool) -> LogEnds {
         let held = if is_relaxed { self.end() } else { self.durable };
-        LogEnds { log_end: Offset(self.end()), stored_end: Offset(held) }
+        LogEnds {
+            log_end: Offset(self.end()),
+            stored_end: Offset(held),
+        }
     }
 }
 
@@ -109,7 +120,9 @@ impl EpochHistory for ModelLog {
     }
 
     fn last_epoch(&self) -> LeaderEpoch {
-        self.entries.last().map_or(LeaderEpoch::NONE, |entry| entry.epoch)
+        self.entries
+            .last()
+            .map_or(LeaderEpoch::NONE, |entry| entry.epoch)
     }
 
     fn end_of_epoch(&self, epoch: LeaderEpoch) -> Option<(LeaderEpoch, Offset)> {

@@ -146,7 +146,10 @@ impl World {
     }
 
     pub fn summary(&self) -> Summary {
-        Summary { elections: self.controller.elections, ..self.summary }
+        Summary {
+            elections: self.controller.elections,
+            ..self.summary
+        }
     }
 
     fn random(&self) -> u64 {
@@ -198,7 +201,12 @@ impl World {
 
     /// One line about a node for the verbose output: its role, its offsets, and the controller's view of the partition.
     fn describe(&self, node: usize) -> String {
-        let Node { is_up, log, replica, .. } = &self.nodes[node];
+        let Node {
+            is_up,
+            log,
+            replica,
+            ..
+        } = &self.nodes[node];
         let start = log.start();
         let durable = log.durable();
         let end = log.end();
@@ -221,7 +229,13 @@ impl World {
     /// A producer appends one record, if `node` is a running leader, and waits for its acknowledgement.
     fn append(&mut self, node: usize) {
         let value = self.next_value;
-        let Node { is_up: true, replica, log, pending_acks: waits, .. } = &mut self.nodes[node]
+        let Node {
+            is_up: true,
+            replica,
+            log,
+            pending_acks: waits,
+            ..
+        } = &mut self.nodes[node]
         else {
             return;
         };
@@ -229,7 +243,10 @@ impl World {
             return;
         }
 
-        log.push(Entry { epoch: replica.leader_epoch(), value });
+        log.push(Entry {
+            epoch: replica.leader_epoch(),
+            value,
+        });
         waits.push((Offset(log.end()), replica.leader_epoch(), value));
         self.next_value += 1;
         if self.is_relaxed {
@@ -238,15 +255,33 @@ impl World {
     }
 
     fn sync(&mut self, node: usize) {
-        let Node { is_up: true, replica, log, .. } = &mut self.nodes[node] else { return };
+        let Node {
+            is_up: true,
+            replica,
+            log,
+            ..
+        } = &mut self.nodes[node]
+        else {
+            return;
+        };
         log.sync();
         replica.on_stored(Offset(log.durable()));
     }
 
     /// A follower sends a fetch to its leader, once it has stored all its records.
     fn send_fetch(&mut self, node: usize) {
-        let Node { is_up: true, replica, log, .. } = &self.nodes[node] else { return };
-        let Role::Follower(follower) = replica.role() else { return };
+        let Node {
+            is_up: true,
+            replica,
+            log,
+            ..
+        } = &self.nodes[node]
+        else {
+            return;
+        };
+        let Role::Follower(follower) = replica.role() else {
+            return;
+        };
         let ends = log.ends(self.is_relaxed);
         if ends.stored_end < ends.log_end {
             return;
@@ -265,7 +300,13 @@ impl World {
     fn send(&mut self, from: usize, to: usize, message: Message) {
         let from_process = self.nodes[from].process;
         let to_process = self.nodes[to].process;
-        self.network.push(Envelope { to, to_process, from, from_process, message });
+        self.network.push(Envelope {
+            to,
+            to_process,
+            from,
+            from_process,
+            message,
+        });
     }
 
     /// Delivers, loses or repeats any of the messages that are under way.
@@ -289,7 +330,13 @@ impl World {
 
     /// Hands a message to its receiver, and checks that node. A message for a process that has ended is lost.
     fn deliver(&mut self, envelope: Envelope) -> Result<(), String> {
-        let Envelope { to, to_process, from, from_process, message } = envelope;
+        let Envelope {
+            to,
+            to_process,
+            from,
+            from_process,
+            message,
+        } = envelope;
         if !self.nodes[to].is_up || self.nodes[to].process != to_process {
             return Ok(());
         }
@@ -302,7 +349,13 @@ impl World {
                     self.send(to, from, response);
                 }
             }
-            Message::FetchResponse { epoch, asked: fetch_position, leader, entries, compacted } => {
+            Message::FetchResponse {
+                epoch,
+                asked: fetch_position,
+                leader,
+                entries,
+                compacted,
+            } => {
                 self.handle_fetch_response(
                     to,
                     epoch,
@@ -318,12 +371,24 @@ impl World {
 
     /// The leader's response to a fetch, as in `Partition::read_for_follower`. `None` if the node does not lead in that epoch, or the follower is ahead of it.
     fn handle_fetch(&mut self, leader: usize, fetch: &Message) -> Option<Message> {
-        let Message::Fetch { node, node_epoch, epoch, offset, last_epoch } = *fetch else {
+        let Message::Fetch {
+            node,
+            node_epoch,
+            epoch,
+            offset,
+            last_epoch,
+        } = *fetch
+        else {
             return None;
         };
 
         let count = 1 + self.random_below(4);
-        let Node { replica, log, version, .. } = &mut self.nodes[leader];
+        let Node {
+            replica,
+            log,
+            version,
+            ..
+        } = &mut self.nodes[leader];
         let is_alive = self.controller.versions[*version].nodes[node] == (node_epoch, true);
         if replica.leader_epoch() != epoch || !matches!(replica.role(), Role::Leader(_)) {
             return None;
@@ -349,10 +414,17 @@ impl World {
         }
 
         let high_watermark = replica.high_watermark();
-        let leader = LeaderLogState { high_watermark, log_start: Offset(log.start()), diverging };
+        let leader = LeaderLogState {
+            high_watermark,
+            log_start: Offset(log.start()),
+            diverging,
+        };
         Some(Message::FetchResponse {
             epoch,
-            asked: FetchPosition { log_end: Offset(offset), last_epoch },
+            asked: FetchPosition {
+                log_end: Offset(offset),
+                last_epoch,
+            },
             leader,
             entries,
             compacted: log.compacted,
@@ -369,8 +441,13 @@ impl World {
         entries: &[Entry],
         compacted: i64,
     ) -> Result<(), String> {
-        let Node { replica, log, verified_end: compared, checkpoint: saved, .. } =
-            &mut self.nodes[node];
+        let Node {
+            replica,
+            log,
+            verified_end: compared,
+            checkpoint: saved,
+            ..
+        } = &mut self.nodes[node];
         if replica.leader_epoch() != epoch {
             return Ok(());
         }
@@ -392,7 +469,9 @@ impl World {
             FollowerAction::Truncate(to) | FollowerAction::QuarantineAndTruncate(to)
                 if to < replica.high_watermark() =>
             {
-                return Err(format!("node {node} removes committed records from {to} on"));
+                return Err(format!(
+                    "node {node} removes committed records from {to} on"
+                ));
             }
             FollowerAction::Truncate(to) | FollowerAction::QuarantineAndTruncate(to) => {
                 log.truncate(to.0);
@@ -414,7 +493,9 @@ impl World {
         if action != FollowerAction::Append {
             self.summary.truncations += u64::from(matches!(action, FollowerAction::Truncate(_)));
             self.summary.restarts += u64::from(matches!(action, FollowerAction::TruncateFully(_)));
-            *saved = replica.on_truncated(Offset(log.start()), Offset(log.end())).min(*saved);
+            *saved = replica
+                .on_truncated(Offset(log.start()), Offset(log.end()))
+                .min(*saved);
             *compared = log.start();
         } else if self.is_relaxed {
             replica.on_stored(Offset(log.end()));
@@ -437,7 +518,12 @@ impl World {
 
     fn apply_metadata(&mut self, node: usize, version: usize) {
         let image = &self.controller.versions[version].image;
-        let Node { replica, log, version: applied, .. } = &mut self.nodes[node];
+        let Node {
+            replica,
+            log,
+            version: applied,
+            ..
+        } = &mut self.nodes[node];
         *applied = version;
         replica.apply_metadata(image, Some(log.ends(self.is_relaxed)));
         if matches!(replica.role(), Role::Leader(_)) {
@@ -448,9 +534,19 @@ impl World {
     /// Hands a node a stale version of the metadata, which it has to ignore.
     fn apply_stale_metadata(&mut self, node: usize) {
         let old = self.random_below(self.nodes[node].version + 1);
-        let Node { is_up: true, replica, log, .. } = &mut self.nodes[node] else { return };
-        replica
-            .apply_metadata(&self.controller.versions[old].image, Some(log.ends(self.is_relaxed)));
+        let Node {
+            is_up: true,
+            replica,
+            log,
+            ..
+        } = &mut self.nodes[node]
+        else {
+            return;
+        };
+        replica.apply_metadata(
+            &self.controller.versions[old].image,
+            Some(log.ends(self.is_relaxed)),
+        );
     }
 
     /// Changes `min.insync.replicas` either on the controller or on one node, as they hear of a change at different times.
@@ -459,15 +555,29 @@ impl World {
         if self.has_operator && self.random_below(2) == 0 {
             return self.controller.set_min_in_sync(count);
         }
-        let Node { is_up: true, replica, min_in_sync, .. } = &mut self.nodes[node] else { return };
+        let Node {
+            is_up: true,
+            replica,
+            min_in_sync,
+            ..
+        } = &mut self.nodes[node]
+        else {
+            return;
+        };
         *min_in_sync = count;
         replica.set_min_in_sync(count);
     }
 
     /// A running leader queues a request for another ISR, if it needs one.
     fn request_isr_change(&mut self, node: usize) {
-        let Node { is_up: true, replica, version, requests, node_epoch, .. } =
-            &mut self.nodes[node]
+        let Node {
+            is_up: true,
+            replica,
+            version,
+            requests,
+            node_epoch,
+            ..
+        } = &mut self.nodes[node]
         else {
             return;
         };
@@ -488,12 +598,28 @@ impl World {
     /// The controller handles the node's oldest request for another ISR. The response may be lost.
     fn handle_isr_request(&mut self, node: usize) {
         let is_lost = self.random_below(4) == 0;
-        let Some(request) = self.nodes[node].requests.pop_front() else { return };
+        let Some(request) = self.nodes[node].requests.pop_front() else {
+            return;
+        };
         let result = self.controller.alter_isr(&request);
-        let Node { is_up, replica, node_epoch, .. } = &mut self.nodes[node];
-        let request_epochs = (request.node_epoch, request.leader_epoch, request.partition_epoch);
+        let Node {
+            is_up,
+            replica,
+            node_epoch,
+            ..
+        } = &mut self.nodes[node];
+        let request_epochs = (
+            request.node_epoch,
+            request.leader_epoch,
+            request.partition_epoch,
+        );
         if !*is_up
-            || request_epochs != (*node_epoch, replica.leader_epoch(), replica.partition_epoch())
+            || request_epochs
+                != (
+                    *node_epoch,
+                    replica.leader_epoch(),
+                    replica.partition_epoch(),
+                )
         {
             return;
         }
@@ -512,7 +638,9 @@ impl World {
         self.now += Duration::from_secs(u64::try_from(self.random_below(8)).unwrap());
         if self.nodes[node].is_up {
             let end = Offset(self.nodes[node].log.end());
-            self.nodes[node].replica.check_follower_lag(self.now, LAG_MAX, end);
+            self.nodes[node]
+                .replica
+                .check_follower_lag(self.now, LAG_MAX, end);
         }
     }
 
@@ -629,7 +757,9 @@ impl World {
 
             self.now += Duration::from_millis(200);
             let end = Offset(self.nodes[node].log.end());
-            self.nodes[node].replica.check_follower_lag(self.now, LAG_MAX, end);
+            self.nodes[node]
+                .replica
+                .check_follower_lag(self.now, LAG_MAX, end);
             self.request_isr_change(node);
             while !self.nodes[node].requests.is_empty() {
                 self.handle_isr_request(node);

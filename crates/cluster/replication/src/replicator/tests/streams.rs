@@ -17,7 +17,10 @@ impl Drop for Stall {
 async fn with_stalled_follower() -> (Cluster, Stall) {
     let cluster = Cluster::new(1);
     let first = cluster.nodes[0].append(0, "first").unwrap();
-    assert_eq!(outcome(&cluster.nodes[0].partition(0), &first).await, Ok(()));
+    assert_eq!(
+        outcome(&cluster.nodes[0].partition(0), &first).await,
+        Ok(())
+    );
 
     let stall = Stall(cluster.nodes[2].clone());
     stall.0.sim.disk.stall_syncs(true);
@@ -39,7 +42,10 @@ async fn a_follower_copies_during_a_sync_and_acknowledges_after_it() {
     assert_eq!(leader.partition(0).high_watermark(), Offset(1));
 
     drop(stall);
-    until("the acknowledgement", || leader.partition(0).high_watermark() == Offset(6)).await;
+    until("the acknowledgement", || {
+        leader.partition(0).high_watermark() == Offset(6)
+    })
+    .await;
     cluster.stop().await;
 }
 
@@ -50,12 +56,22 @@ async fn a_follower_that_acknowledges_nothing_gets_only_its_window() {
     for _ in 0..10 {
         leader.append(0, &"x".repeat(1_000_000)).unwrap();
     }
-    until("the other follower", || log_end(&cluster.nodes[1]) == Offset(11)).await;
+    until("the other follower", || {
+        log_end(&cluster.nodes[1]) == Offset(11)
+    })
+    .await;
     until("the window", || log_end(&stall.0) >= Offset(6)).await;
-    assert_eq!(log_end(&stall.0), Offset(6), "four megabytes, and the batch that passes them");
+    assert_eq!(
+        log_end(&stall.0),
+        Offset(6),
+        "four megabytes, and the batch that passes them"
+    );
 
     drop(stall);
-    until("the rest", || leader.partition(0).high_watermark() == Offset(11)).await;
+    until("the rest", || {
+        leader.partition(0).high_watermark() == Offset(11)
+    })
+    .await;
     cluster.stop().await;
 }
 
@@ -88,13 +104,20 @@ async fn an_acknowledgement_counts_only_for_what_was_sent_after_its_position() {
     let partition = leader.partition(0);
     leader.is_cut_off.store(true, Ordering::Release);
 
-    let NextFetch::Ready(position) =
-        cluster.nodes[1].partition(0).next_fetch_position(NodeId(0), DiskWait::Allowed)
+    let NextFetch::Ready(position) = cluster.nodes[1]
+        .partition(0)
+        .next_fetch_position(NodeId(0), DiskWait::Allowed)
     else {
         panic!("no position")
     };
     let session = FetchSession::new(NodeId(1), 0);
-    partition.attach_follower(&session, client::ReplicaPosition { serial: 7, ..position });
+    partition.attach_follower(
+        &session,
+        client::ReplicaPosition {
+            serial: 7,
+            ..position
+        },
+    );
     leader.append(0, "sent").unwrap();
     session
         .next_response(&leader.replicator.context, 1 << 20, async {}, &|_, _| None)
@@ -106,7 +129,11 @@ async fn an_acknowledgement_counts_only_for_what_was_sent_after_its_position() {
     for (serial, held, high_watermark) in [(6, 1, 0), (7, 2, 0), (7, 1, 1)] {
         partition.handle_follower_ack(
             &session,
-            FollowerAck { serial, stored_end: Offset(held), log_start: Offset::ZERO },
+            FollowerAck {
+                serial,
+                stored_end: Offset(held),
+                log_start: Offset::ZERO,
+            },
         );
         assert_eq!(
             partition.high_watermark(),
@@ -122,8 +149,9 @@ async fn a_follower_that_names_its_position_again_hears_the_offsets_again() {
     let cluster = Cluster::new(1);
     let leader = &cluster.nodes[0];
     leader.is_cut_off.store(true, Ordering::Release);
-    let NextFetch::Ready(position) =
-        cluster.nodes[1].partition(0).next_fetch_position(NodeId(0), DiskWait::Allowed)
+    let NextFetch::Ready(position) = cluster.nodes[1]
+        .partition(0)
+        .next_fetch_position(NodeId(0), DiskWait::Allowed)
     else {
         panic!("no position")
     };
@@ -136,7 +164,10 @@ async fn a_follower_that_names_its_position_again_hears_the_offsets_again() {
         let parts = session
             .next_response(&leader.replicator.context, 1 << 20, async {}, &|_, _| None)
             .await;
-        assert_eq!(Vec::from_iter(parts.unwrap().iter().map(|it| it.position.serial)), [serial]);
+        assert_eq!(
+            Vec::from_iter(parts.unwrap().iter().map(|it| it.position.serial)),
+            [serial]
+        );
     }
     cluster.stop().await;
 }
@@ -149,9 +180,15 @@ async fn a_paused_leader_replicates_and_acknowledges_nothing() {
 
     let appended = cluster.nodes[0].append(0, "late").unwrap();
     for node in &cluster.nodes {
-        until("the copies", || node.partition(0).stored_end() == appended.end_offset).await;
+        until("the copies", || {
+            node.partition(0).stored_end() == appended.end_offset
+        })
+        .await;
     }
-    assert_eq!(leader.leader_ack_outcome(appended.end_offset, appended.epoch), None);
+    assert_eq!(
+        leader.leader_ack_outcome(appended.end_offset, appended.epoch),
+        None
+    );
 
     leader.set_paused(false);
     assert_eq!(outcome(&leader, &appended).await, Ok(()));

@@ -10,10 +10,15 @@ use crate::{BudgetExceeded, WorkBudget};
 
 /// Each break as its rule, and its path if it has one.
 fn verdict(reader: &Value, writer: &Value) -> String {
-    let breaks =
-        parsed(reader).incompatibilities(&parsed(writer), &mut WorkBudget::default()).unwrap();
-    Vec::from_iter(breaks.iter().map(|it| format!("{} {}", it.rule, it.path).trim().to_owned()))
-        .join(", ")
+    let breaks = parsed(reader)
+        .incompatibilities(&parsed(writer), &mut WorkBudget::default())
+        .unwrap();
+    Vec::from_iter(
+        breaks
+            .iter()
+            .map(|it| format!("{} {}", it.rule, it.path).trim().to_owned()),
+    )
+    .join(", ")
 }
 
 /// A line has the narrow schema, the wide one, and why the narrow one cannot read the wide one.
@@ -69,14 +74,26 @@ fn a_reader_may_only_accept_more() {
 fn an_added_property_needs_a_closed_object() {
     let reader = json!({"properties": {"a": {"type": "null"}}, "required": ["a"]});
     let closed = json!({"additionalProperties": false});
-    assert_eq!(verdict(&reader, &closed), "REQUIRED_PROPERTY_ADDED_TO_UNOPEN_CONTENT_MODEL a");
+    assert_eq!(
+        verdict(&reader, &closed),
+        "REQUIRED_PROPERTY_ADDED_TO_UNOPEN_CONTENT_MODEL a"
+    );
     let reader = parsed(&reader);
     let open = parsed(&json!({}));
-    let breaks = reader.incompatibilities(&open, &mut WorkBudget::default()).unwrap();
-    assert!(breaks[0].fix.contains("open unless it has \"additionalProperties\": false"));
+    let breaks = reader
+        .incompatibilities(&open, &mut WorkBudget::default())
+        .unwrap();
+    assert!(
+        breaks[0]
+            .fix
+            .contains("open unless it has \"additionalProperties\": false")
+    );
     let mut spent = WorkBudget::default();
     spent.spend(crate::limits::STEPS_MAX - 5).unwrap();
-    assert_eq!(reader.incompatibilities(&open, &mut spent), Err(BudgetExceeded));
+    assert_eq!(
+        reader.incompatibilities(&open, &mut spent),
+        Err(BudgetExceeded)
+    );
 }
 
 #[test]
@@ -84,7 +101,10 @@ fn recursive_schemas_compare() {
     let tree =
         |leaf| json!({"properties": {"kids": {"items": {"$ref": "#"}}, "n": {"type": leaf}}});
     assert_eq!(verdict(&tree("number"), &tree("integer")), "");
-    assert_eq!(verdict(&tree("integer"), &tree("number")), "TYPE_NARROWED n");
+    assert_eq!(
+        verdict(&tree("integer"), &tree("number")),
+        "TYPE_NARROWED n"
+    );
 }
 
 #[test]
@@ -97,7 +117,10 @@ fn a_verdict_that_rests_on_a_failed_branch_is_forgotten() {
         }})
     };
     let reader = schema(json!({"anyOf": [to("node"), {}]}), "integer");
-    assert_eq!(verdict(&reader, &schema(to("node"), "number")), "TYPE_NARROWED b[].n");
+    assert_eq!(
+        verdict(&reader, &schema(to("node"), "number")),
+        "TYPE_NARROWED b[].n"
+    );
 }
 
 #[test]
@@ -110,9 +133,16 @@ fn an_overridden_dynamic_anchor_allows_no_change() {
     };
 
     assert_eq!(verdict(&schema("null"), &schema("null")), "");
-    assert_eq!(verdict(&schema("null"), &schema("string")), "KEYWORD_CHANGED");
+    assert_eq!(
+        verdict(&schema("null"), &schema("string")),
+        "KEYWORD_CHANGED"
+    );
     assert!(
-        parsed(&schema("null")).encode(&json!([1])).unwrap_err().problem.contains("cannot check")
+        parsed(&schema("null"))
+            .encode(&json!([1]))
+            .unwrap_err()
+            .problem
+            .contains("cannot check")
     );
 }
 

@@ -16,8 +16,13 @@ fn public(seed: u8) -> Value {
 /// The header and the claims of a valid token, with `changes`.
 fn unsigned(header: &Value, changes: &Value) -> String {
     let mut claims = json!({"sub": "app", "iss": "idp", "aud": "walser", "exp": 2000});
-    claims.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
-    [header, &claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".")
+    claims
+        .as_object_mut()
+        .unwrap()
+        .extend(changes.as_object().unwrap().clone());
+    [header, &claims]
+        .map(|part| URL_SAFE_NO_PAD.encode(part.to_string()))
+        .join(".")
 }
 
 fn check(signed: &str, signature: impl AsRef<[u8]>) -> Result<Claims, TokenRejection> {
@@ -29,15 +34,26 @@ fn check(signed: &str, signature: impl AsRef<[u8]>) -> Result<Claims, TokenRejec
         ..OauthSettings::default()
     };
     let token = format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature));
-    JsonWebKeySet { keys: vec![json!(7), public(1)] }.check(&token, &expected, 1_000_000)
+    JsonWebKeySet {
+        keys: vec![json!(7), public(1)],
+    }
+    .check(&token, &expected, 1_000_000)
 }
 
 #[test]
 fn every_claim_is_checked() {
-    let accepted =
-        |issued_ms, expires_ms| Ok(Claims { user: "app".to_owned(), issued_ms, expires_ms });
+    let accepted = |issued_ms, expires_ms| {
+        Ok(Claims {
+            user: "app".to_owned(),
+            issued_ms,
+            expires_ms,
+        })
+    };
     for (changes, expected) in [
-        (json!({"aud": ["other", "walser"], "iat": 900}), accepted(Some(900_000), 2_030_000)),
+        (
+            json!({"aud": ["other", "walser"], "iat": 900}),
+            accepted(Some(900_000), 2_030_000),
+        ),
         (json!({"exp": 980, "nbf": 1020}), accepted(None, 1_010_000)),
         (json!({"exp": 970}), Err(TokenRejection::Time)),
         (json!({"exp": null}), Err(TokenRejection::Time)),
@@ -49,29 +65,50 @@ fn every_claim_is_checked() {
         (json!({"sub": ""}), Err(TokenRejection::User)),
     ] {
         let signed = unsigned(&json!({"alg": "EdDSA"}), &changes);
-        assert_eq!(check(&signed, pair(1).sign(signed.as_bytes())), expected, "{changes}");
+        assert_eq!(
+            check(&signed, pair(1).sign(signed.as_bytes())),
+            expected,
+            "{changes}"
+        );
     }
 }
 
 #[test]
 fn only_the_issuers_key_signs() {
     let with = |header: Value| unsigned(&header, &json!({}));
-    assert_eq!(check(&with(json!({"alg": "none"})), b""), Err(TokenRejection::Signature));
+    assert_eq!(
+        check(&with(json!({"alg": "none"})), b""),
+        Err(TokenRejection::Signature)
+    );
 
     let signed = with(json!({"alg": "HS256"}));
-    let with_public_key = access::ScramHash::Sha256
-        .sign(&access::Secret::new(pair(1).public_key()), signed.as_bytes());
-    assert_eq!(check(&signed, with_public_key.expose()), Err(TokenRejection::Signature));
+    let with_public_key = access::ScramHash::Sha256.sign(
+        &access::Secret::new(pair(1).public_key()),
+        signed.as_bytes(),
+    );
+    assert_eq!(
+        check(&signed, with_public_key.expose()),
+        Err(TokenRejection::Signature)
+    );
 
     let signed = with(json!({"alg": "EdDSA", "jwk": public(2)}));
-    assert_eq!(check(&signed, pair(2).sign(signed.as_bytes())), Err(TokenRejection::Signature));
+    assert_eq!(
+        check(&signed, pair(2).sign(signed.as_bytes())),
+        Err(TokenRejection::Signature)
+    );
 
     let changed = unsigned(&json!({"alg": "EdDSA"}), &json!({"sub": "admin"}));
     assert_eq!(
-        check(&changed, pair(1).sign(with(json!({"alg": "EdDSA"})).as_bytes())),
+        check(
+            &changed,
+            pair(1).sign(with(json!({"alg": "EdDSA"})).as_bytes())
+        ),
         Err(TokenRejection::Signature)
     );
 
     let signed = with(json!({"alg": "EdDSA", "crit": ["x"], "x": true}));
-    assert_eq!(check(&signed, pair(1).sign(signed.as_bytes())), Err(TokenRejection::Malformed));
+    assert_eq!(
+        check(&signed, pair(1).sign(signed.as_bytes())),
+        Err(TokenRejection::Malformed)
+    );
 }

@@ -108,7 +108,11 @@ impl LogComparison {
             self.compare_pair(*base, pair, source_end)?;
         }
         self.next_offset = compared_end;
-        if self.key_bytes > SUSPECT_BYTES_MAX { Err(MayLackDeletion) } else { Ok(()) }
+        if self.key_bytes > SUSPECT_BYTES_MAX {
+            Err(MayLackDeletion)
+        } else {
+            Ok(())
+        }
     }
 
     /// Compares the local and the source batch at one base offset, to detect missed tombstones. Tracks open transactions, the keys whose value is gone at the source, and the tombstones that only the source has. Fails if the outcome of a transaction may be lost.
@@ -118,16 +122,28 @@ impl LogComparison {
         pair: &BatchPair<'_>,
         source_end: Offset,
     ) -> Result<(), MayLackDeletion> {
-        let Some(header) = pair.local.as_ref().or(pair.source.as_ref()).map(|batch| batch.header)
+        let Some(header) = pair
+            .local
+            .as_ref()
+            .or(pair.source.as_ref())
+            .map(|batch| batch.header)
         else {
             return Ok(());
         };
         if header.attributes.is_control() {
             let was_open = self.open_transactions.remove(&header.producer_id);
-            return if was_open && pair.local.is_none() { Err(MayLackDeletion) } else { Ok(()) };
+            return if was_open && pair.local.is_none() {
+                Err(MayLackDeletion)
+            } else {
+                Ok(())
+            };
         }
         let is_transactional = header.attributes.is_transactional();
-        if is_transactional && pair.local.is_some_and(|batch| batch.header.record_count > 0) {
+        if is_transactional
+            && pair
+                .local
+                .is_some_and(|batch| batch.header.record_count > 0)
+        {
             self.open_transactions.insert(header.producer_id);
         }
 
@@ -155,8 +171,10 @@ impl LogComparison {
                 }
             }
 
-            let is_deleted =
-                self.missed_tombstones.get(key).is_some_and(|tombstone| tombstone > offset);
+            let is_deleted = self
+                .missed_tombstones
+                .get(key)
+                .is_some_and(|tombstone| tombstone > offset);
             if !is_tombstone && (is_gone || is_deleted) {
                 let is_new_key = self.vanished_values.insert(key.clone(), *offset).is_none();
                 if is_new_key {
@@ -185,13 +203,20 @@ fn keyed_records(
     batch: Option<Batch<'_>>,
 ) -> Result<BTreeMap<Offset, KeyedRecord>, MayLackDeletion> {
     let mut records = BTreeMap::new();
-    let Some(batch) = batch else { return Ok(records) };
+    let Some(batch) = batch else {
+        return Ok(records);
+    };
 
-    let section = batch.uncompressed_records(UNPACKED_BYTES_MAX).map_err(|_| MayLackDeletion)?;
+    let section = batch
+        .uncompressed_records(UNPACKED_BYTES_MAX)
+        .map_err(|_| MayLackDeletion)?;
     for record in batch.records(&section) {
         let record = record.map_err(|_| MayLackDeletion)?;
         if let Some(key) = record.key {
-            let entry = KeyedRecord { key: key.to_vec(), is_tombstone: record.value.is_none() };
+            let entry = KeyedRecord {
+                key: key.to_vec(),
+                is_tombstone: record.value.is_none(),
+            };
             records.insert(base.plus(record.offset_delta.into()), entry);
         }
     }
@@ -214,7 +239,9 @@ mod tests {
         for (offset, word) in (0..).zip(words.split(' ')).filter(|(_, word)| *word != ".") {
             let mut batch = BatchBuilder::new(Codec::None).base_offset(Offset(offset));
             if word.ends_with(['?', '!']) {
-                batch = batch.producer(ProducerId(1), ProducerEpoch(0), 0).transactional();
+                batch = batch
+                    .producer(ProducerId(1), ProducerEpoch(0), 0)
+                    .transactional();
             }
             if word == "!" {
                 batch = batch.control();
@@ -231,7 +258,10 @@ mod tests {
             [ours, theirs].map(|words| Offset(words.split(' ').count().try_into().unwrap()));
         let mut comparison = LogComparison::default();
         while comparison.next_offset() < end {
-            if comparison.compare_batches(&log(ours), &log(theirs), end, source_end).is_err() {
+            if comparison
+                .compare_batches(&log(ours), &log(theirs), end, source_end)
+                .is_err()
+            {
                 return Some(false);
             }
             if let Some(verdict) = comparison.verdict(end, end) {
@@ -253,14 +283,20 @@ mod tests {
             ("a . a? b", ". . a? b", Some(false)),
             ("a? . a b", ". . a b", Some(false)),
         ] {
-            assert_eq!(verdict(ours, theirs), expected, "the copy {ours}, the source {theirs}");
+            assert_eq!(
+                verdict(ours, theirs),
+                expected,
+                "the copy {ours}, the source {theirs}"
+            );
         }
     }
 
     #[test]
     fn a_value_that_has_expired_here_is_no_suspect() {
         let mut comparison = LogComparison::default();
-        comparison.compare_batches(&log("a b"), &log(". b"), Offset(2), Offset(2)).unwrap();
+        comparison
+            .compare_batches(&log("a b"), &log(". b"), Offset(2), Offset(2))
+            .unwrap();
         comparison.skip_to(Offset(1));
         assert_eq!(comparison.verdict(Offset(2), Offset(2)), Some(Ok(())));
     }

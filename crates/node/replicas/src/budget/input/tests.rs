@@ -25,7 +25,10 @@ struct Dice(u64);
 impl Dice {
     /// A number from 1 to `max`.
     fn roll(&mut self, max: usize) -> usize {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        self.0 = self
+            .0
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1);
         1 + usize::try_from(self.0 >> 33).unwrap() % max
     }
 }
@@ -67,14 +70,27 @@ struct Connection {
 impl Connection {
     fn new(frames: VecDeque<Frame>) -> Connection {
         let unsent = frames.iter().map(|frame| frame.len).sum();
-        Connection { frames, unsent, awaits_socket: true, ..Connection::default() }
+        Connection {
+            frames,
+            unsent,
+            awaits_socket: true,
+            ..Connection::default()
+        }
     }
 
     /// Messages of one frame each, or the interleaved frames of several channels.
     fn random(dice: &mut Dice) -> Connection {
         let is_interleaved = dice.roll(4) > 1;
-        let channels = if is_interleaved { dice.roll(CHANNELS_MAX) } else { 1 };
-        let frame_max = if is_interleaved { FRAME_BYTES_MAX / dice.roll(8) } else { usize::MAX };
+        let channels = if is_interleaved {
+            dice.roll(CHANNELS_MAX)
+        } else {
+            1
+        };
+        let frame_max = if is_interleaved {
+            FRAME_BYTES_MAX / dice.roll(8)
+        } else {
+            usize::MAX
+        };
         let mut unbegun = dice.roll(6);
         let mut rests = [0; CHANNELS_MAX];
         let mut frames = VecDeque::new();
@@ -87,15 +103,26 @@ impl Connection {
             }
             let len = rests[channel].min(frame_max);
             rests[channel] -= len;
-            frames.extend((len > 0).then_some(Frame { channel, len, rest: rests[channel] }));
+            frames.extend((len > 0).then_some(Frame {
+                channel,
+                len,
+                rest: rests[channel],
+            }));
         }
 
         let announced = (dice.roll(3) > 1).then_some([0; CHANNELS_MAX]);
-        Connection { announced, ..Connection::new(frames) }
+        Connection {
+            announced,
+            ..Connection::new(frames)
+        }
     }
 
     fn demand(&self) -> InputUsage {
-        let frame_len = self.frames.front().filter(|_| self.buffered > 0).map_or(0, |it| it.len);
+        let frame_len = self
+            .frames
+            .front()
+            .filter(|_| self.buffered > 0)
+            .map_or(0, |it| it.len);
         InputUsage {
             request_bytes: self.requests.iter().sum(),
             partial_bytes: self.arrived.iter().sum(),
@@ -128,7 +155,11 @@ impl Connection {
         let waker = Waker::from(self.woken.clone());
         let context = &mut Context::from_waker(&waker);
         self.awaits_socket = false;
-        while self.intake.poll_reserve(context, budget, self.demand()).is_ready() {
+        while self
+            .intake
+            .poll_reserve(context, budget, self.demand())
+            .is_ready()
+        {
             let read = self.in_socket.min(SOCKET_READ_BYTES_MAX);
             if read == 0 {
                 self.awaits_socket = true;
@@ -150,7 +181,8 @@ impl Connection {
                 announced[frame.channel] = frame.rest;
             }
             if frame.rest == 0 {
-                self.requests.push_back(std::mem::take(&mut self.arrived[frame.channel]));
+                self.requests
+                    .push_back(std::mem::take(&mut self.arrived[frame.channel]));
             }
         }
     }
@@ -169,8 +201,11 @@ fn while_all_peers_keep_sending_all_messages_finish() {
         let mut all = Vec::from_iter((0..dice.roll(24)).map(|_| Connection::random(dice)));
         for connection in &mut all {
             if let user @ 1..=2 = dice.roll(3) {
-                let payer =
-                    budget.0.users.lock().quota_owner(&user.to_string().into(), "intake-test");
+                let payer = budget
+                    .0
+                    .users
+                    .lock()
+                    .quota_owner(&user.to_string().into(), "intake-test");
                 connection.intake = InputAccount::new(payer);
             }
         }
@@ -190,12 +225,24 @@ fn while_all_peers_keep_sending_all_messages_finish() {
             }
 
             let counted = usize::try_from(budget.total() - budget.free_bytes()).unwrap();
-            let held: usize = all.iter().map(|connection| connection.demand().total_bytes()).sum();
-            assert!(counted <= total + overdraft, "seed {seed}: {counted} of {total} are taken");
-            assert!(held <= counted + uncovered_max, "seed {seed}: {held} held, {counted} counted");
+            let held: usize = all
+                .iter()
+                .map(|connection| connection.demand().total_bytes())
+                .sum();
+            assert!(
+                counted <= total + overdraft,
+                "seed {seed}: {counted} of {total} are taken"
+            );
+            assert!(
+                held <= counted + uncovered_max,
+                "seed {seed}: {held} held, {counted} counted"
+            );
         }
 
-        let stuck = all.iter().filter(|connection| !connection.frames.is_empty()).count();
+        let stuck = all
+            .iter()
+            .filter(|connection| !connection.frames.is_empty())
+            .count();
         assert_eq!(stuck, 0, "seed {seed}: connections wait for each other");
         assert_eq!(
             (budget.free_bytes(), budget.has_waiting_requests()),
@@ -208,13 +255,21 @@ fn while_all_peers_keep_sending_all_messages_finish() {
 #[test]
 fn a_publisher_that_never_pauses_returns_its_loan_between_messages() {
     // Each message is larger than the budget, and no read ends where a message does.
-    let message =
-        || (0..20).rev().map(|left| Frame { channel: 0, len: 100_000, rest: left * 100_000 });
+    let message = || {
+        (0..20).rev().map(|left| Frame {
+            channel: 0,
+            len: 100_000,
+            rest: left * 100_000,
+        })
+    };
     let budget = Budget::new(MIB, MIB);
     let mut endless = Connection::new((0..100).flat_map(|_| message()).collect());
     let mut other = Connection::new(message().collect());
     while !other.frames.is_empty() {
-        assert!(endless.frames.len() > 96 * 20, "one connection keeps the reserve");
+        assert!(
+            endless.frames.len() > 96 * 20,
+            "one connection keeps the reserve"
+        );
         for connection in [&mut endless, &mut other] {
             connection.send(3 * SOCKET_READ_BYTES_MAX);
             connection.run(&budget);
@@ -231,11 +286,18 @@ async fn time_until_closed(
     overlaps: bool,
 ) -> Option<Duration> {
     let began = Deadline::after(Duration::ZERO);
-    let demand = InputUsage { partial_bytes: MIB, missing_bytes: MIB, ..InputUsage::default() };
+    let demand = InputUsage {
+        partial_bytes: MIB,
+        missing_bytes: MIB,
+        ..InputUsage::default()
+    };
     let mut intake = InputAccount::default();
     poll_fn(|context| intake.poll_reserve(context, budget, demand)).await;
     if overlaps {
-        intake.release_unused(InputUsage { partial_bytes: MIB - 1, ..demand });
+        intake.release_unused(InputUsage {
+            partial_bytes: MIB - 1,
+            ..demand
+        });
     }
     assert!(intake.has_loan());
 
@@ -265,13 +327,20 @@ async fn a_peer_that_stalls_is_closed_only_while_others_wait() {
     for (bytes_per_second, is_closed) in [(0, true), (1_000, true), (5_000, false)] {
         let waiting = async {
             let mut intake = InputAccount::default();
-            let demand = InputUsage { buffered_bytes: MIB, ..InputUsage::default() };
+            let demand = InputUsage {
+                buffered_bytes: MIB,
+                ..InputUsage::default()
+            };
             poll_fn(|context| intake.poll_reserve(context, &budget, demand)).await;
         };
         let (closed, ()) =
             tokio::join!(biased; time_until_closed(&budget, bytes_per_second, false), waiting);
         let is_in_time = |time| (HOLDER_STALL_MAX..2 * HOLDER_STALL_MAX).contains(&time);
-        assert_eq!(closed.map(is_in_time), is_closed.then_some(true), "{bytes_per_second} B/s");
+        assert_eq!(
+            closed.map(is_in_time),
+            is_closed.then_some(true),
+            "{bytes_per_second} B/s"
+        );
     }
 }
 
@@ -280,12 +349,18 @@ async fn a_loan_for_messages_that_always_overlap_ends() {
     let budget = Budget::new(MIB, MIB);
     let waiting = async {
         let mut intake = InputAccount::default();
-        let demand = InputUsage { buffered_bytes: MIB, ..InputUsage::default() };
+        let demand = InputUsage {
+            buffered_bytes: MIB,
+            ..InputUsage::default()
+        };
         poll_fn(|context| intake.poll_reserve(context, &budget, demand)).await;
     };
     let (closed, ()) = tokio::join!(biased; time_until_closed(&budget, 20_000, true), waiting);
     let in_time = LOAN_TIME_MAX..LOAN_TIME_MAX + HOLDER_STALL_MAX;
-    assert!(closed.is_some_and(|time| in_time.contains(&time)), "{closed:?}");
+    assert!(
+        closed.is_some_and(|time| in_time.contains(&time)),
+        "{closed:?}"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -294,7 +369,10 @@ async fn small_requests_finish_while_large_ones_wait() {
     let mut large = Vec::new();
     for bytes in [[13 * MIB; 12], [10 * MIB; 12]].concat() {
         let intake: &mut InputAccount = large.push_mut(InputAccount::default());
-        let demand = InputUsage { buffered_bytes: bytes, ..InputUsage::default() };
+        let demand = InputUsage {
+            buffered_bytes: bytes,
+            ..InputUsage::default()
+        };
         let _ = poll_fn(|context| Poll::Ready(intake.poll_reserve(context, &budget, demand))).await;
     }
     assert!(budget.free_bytes() == 0 && budget.has_waiting_requests());
@@ -317,7 +395,11 @@ async fn small_requests_finish_while_large_ones_wait() {
             }
         });
     }
-    assert!(env::clock::timeout(Duration::from_secs(2), small.join_all()).await.is_some());
+    assert!(
+        env::clock::timeout(Duration::from_secs(2), small.join_all())
+            .await
+            .is_some()
+    );
     assert_eq!((budget.free_bytes(), budget.wait_stats().waiters), (0, 2));
 }
 
@@ -325,7 +407,10 @@ async fn small_requests_finish_while_large_ones_wait() {
 async fn the_pressure_shows_a_line_that_stands_still() {
     let budget = Budget::new(MIB, MIB);
     let context = &mut Context::from_waker(Waker::noop());
-    let demand = InputUsage { buffered_bytes: MIB, ..InputUsage::default() };
+    let demand = InputUsage {
+        buffered_bytes: MIB,
+        ..InputUsage::default()
+    };
     let [mut holder, mut first, mut second] = [(); 3].map(|()| InputAccount::default());
     assert!(holder.poll_reserve(context, &budget, demand).is_ready());
     assert!(first.poll_reserve(context, &budget, demand).is_pending());

@@ -44,7 +44,9 @@ impl RequestReservation {
             return Ok(());
         }
 
-        let watch = self.peer_watch.get_or_insert_with(|| Box::new(PeerWatch::new()));
+        let watch = self
+            .peer_watch
+            .get_or_insert_with(|| Box::new(PeerWatch::new()));
         if watch.awaited != awaited {
             watch.awaited = awaited;
             watch.bytes_at_last_progress = None;
@@ -71,13 +73,18 @@ impl RequestReservation {
                 continue;
             }
 
-            watch.check_progress(socket.as_deref(), HOLDER_PACE_MIN * PEER_CHECK_PERIOD.as_secs());
+            watch.check_progress(
+                socket.as_deref(),
+                HOLDER_PACE_MIN * PEER_CHECK_PERIOD.as_secs(),
+            );
             if self.loan_outlived_message {
                 watch.overdue_loan_time += PEER_CHECK_PERIOD;
             }
 
-            let limits =
-                [(watch.stall_time, HOLDER_STALL_MAX), (watch.overdue_loan_time, LOAN_TIME_MAX)];
+            let limits = [
+                (watch.stall_time, HOLDER_STALL_MAX),
+                (watch.overdue_loan_time, LOAN_TIME_MAX),
+            ];
             let blocks_others = limits
                 .into_iter()
                 .any(|(time, max)| time >= max && self.budget.wait_stats().longest_wait >= max);

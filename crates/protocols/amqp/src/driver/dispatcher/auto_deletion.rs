@@ -110,9 +110,14 @@ impl Dispatcher {
     pub(super) fn cancel_deletion_if_redeclared(&mut self) {
         // A declaration counts the queue's messages as a use by a client.
         let is_declared = || {
-            self.postponed_requests
-                .iter()
-                .any(|(request, _)| matches!(request, QueueRequest::Count { is_client_use: true }))
+            self.postponed_requests.iter().any(|(request, _)| {
+                matches!(
+                    request,
+                    QueueRequest::Count {
+                        is_client_use: true
+                    }
+                )
+            })
         };
         if self.deleting_ticks >= 2 && is_declared() {
             self.is_redeclared = true;
@@ -151,8 +156,10 @@ impl Dispatcher {
         let Queue { topic, id, .. } = *self.queue;
         // Only this partition decides, so the others may have any epoch.
         let image = self.queue_manager.node().image();
-        let other_partitions =
-            image.topic_by_id(topic).into_iter().flat_map(|topic| topic.partitions.iter().skip(1));
+        let other_partitions = image
+            .topic_by_id(topic)
+            .into_iter()
+            .flat_map(|topic| topic.partitions.iter().skip(1));
         let leader_epochs = [self.leader_epoch.0]
             .into_iter()
             .chain(other_partitions.map(|other| other.leader_epoch.0));
@@ -164,7 +171,10 @@ impl Dispatcher {
             drop(responder.send(response));
         }
 
-        while outcome.as_ref().is_err_and(|error| error.is(Kind::Unavailable)) {
+        while outcome
+            .as_ref()
+            .is_err_and(|error| error.is(Kind::Unavailable))
+        {
             sleep(RETRY_BACKOFF).await;
             if self.partition.leader_epoch() != self.leader_epoch || self.partition.is_stopped() {
                 break;

@@ -34,7 +34,9 @@ impl Backlog {
         let mut backlog = Backlog {
             counted_end: progress_ends.iter().copied().min().unwrap_or_default(),
             count_and_bytes_by_level: vec![(0, 0); progress_ends.len()],
-            requeued: queue_arguments.bytes_max.map(|_| RequeuedRecords::default()),
+            requeued: queue_arguments
+                .bytes_max
+                .map(|_| RequeuedRecords::default()),
         };
         backlog.mark_requeued(Offset::ZERO..Offset::MAX);
         backlog
@@ -86,22 +88,26 @@ impl Backlog {
         if let Some(RequeuedRecords { sizes, bytes, .. }) = &mut self.requeued
             && !offsets.is_empty()
         {
-            *bytes -= sizes.extract_if(offsets, |_, _| true).map(|(_, size)| size).sum::<i64>();
+            *bytes -= sizes
+                .extract_if(offsets, |_, _| true)
+                .map(|(_, size)| size)
+                .sum::<i64>();
         }
     }
 
     pub(super) fn undelivered_count(&self, priority_level: usize) -> i64 {
-        self.count_and_bytes_by_level.get(priority_level).map_or(0, |(count, _)| *count)
+        self.count_and_bytes_by_level
+            .get(priority_level)
+            .map_or(0, |(count, _)| *count)
     }
 
     /// Returns the number of records that were never delivered, and the bytes of all ready records.
     pub(super) fn count_and_bytes(&self) -> (i64, i64) {
         let requeued_bytes = self.requeued.as_ref().map_or(0, |returned| returned.bytes);
-        self.count_and_bytes_by_level
-            .iter()
-            .fold((0, requeued_bytes), |(total_count, total_bytes), (count, bytes)| {
-                (total_count + count, total_bytes + bytes)
-            })
+        self.count_and_bytes_by_level.iter().fold(
+            (0, requeued_bytes),
+            |(total_count, total_bytes), (count, bytes)| (total_count + count, total_bytes + bytes),
+        )
     }
 
     /// Removes and returns the next range of offsets whose requeued records have no known size yet.

@@ -155,7 +155,8 @@ impl PartitionConsumer {
             && !self.memory_pool.is_overrun();
         if fits {
             self.reservation.cancel_wait();
-            self.reservation.force_resize(self.send_buffer_bytes + entry.bytes.len());
+            self.reservation
+                .force_resize(self.send_buffer_bytes + entry.bytes.len());
         }
         fits
     }
@@ -228,12 +229,17 @@ impl ConsumerSet {
 
     /// Iterates over the consumers that count as consumers of the queue: not `basic.get`, browsers or cancelled ones.
     pub(super) fn non_transient(&self) -> impl Iterator<Item = &PartitionConsumer> {
-        self.list.iter().filter(|consumer| !consumer.options.is_transient)
+        self.list
+            .iter()
+            .filter(|consumer| !consumer.options.is_transient)
     }
 
     /// Returns how many deliveries have not yet reached the nodes of their consumers.
     pub(super) fn in_transit_count(&self) -> usize {
-        self.list.iter().map(|consumer| consumer.send_buffer.len()).sum()
+        self.list
+            .iter()
+            .map(|consumer| consumer.send_buffer.len())
+            .sum()
     }
 
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut PartitionConsumer> {
@@ -245,10 +251,14 @@ impl ConsumerSet {
     ///
     /// When the active consumer has left, the one with the highest priority takes over. In a quorum queue, it also takes over from a consumer with a lower priority, once that has settled its records.
     pub(super) fn choose_single_active(&mut self, queue_type: QueueType) {
-        let candidates =
-            self.list.iter().enumerate().filter(|(_, consumer)| !consumer.options.is_transient);
-        let active =
-            self.non_transient().find(|consumer| Some(consumer.id) == self.single_active_id);
+        let candidates = self
+            .list
+            .iter()
+            .enumerate()
+            .filter(|(_, consumer)| !consumer.options.is_transient);
+        let active = self
+            .non_transient()
+            .find(|consumer| Some(consumer.id) == self.single_active_id);
         let best = candidates.min_by_key(|(_, consumer)| Reverse(consumer.options.priority));
         let Some((index, best)) = best else { return };
 
@@ -278,11 +288,22 @@ impl ConsumerSet {
 
     /// Recomputes the index by id, the highest priority and `has_cursors`, after the consumers or their order have changed.
     fn reindex(&mut self) {
-        self.index_by_id =
-            self.list.iter().enumerate().map(|(index, consumer)| (consumer.id, index)).collect();
-        self.highest_priority =
-            self.list.iter().map(|consumer| consumer.options.priority).max().unwrap_or(0);
-        self.has_cursors = self.list.iter().any(|consumer| !consumer.cursors.is_empty());
+        self.index_by_id = self
+            .list
+            .iter()
+            .enumerate()
+            .map(|(index, consumer)| (consumer.id, index))
+            .collect();
+        self.highest_priority = self
+            .list
+            .iter()
+            .map(|consumer| consumer.options.priority)
+            .max()
+            .unwrap_or(0);
+        self.has_cursors = self
+            .list
+            .iter()
+            .any(|consumer| !consumer.cursors.is_empty());
     }
 
     /// Adds a consumer. If it `was_active` (got messages) at the previous leader, it goes to the front, so that it stays the single active consumer after a failover.
@@ -292,7 +313,9 @@ impl ConsumerSet {
         // A consumer that was displaced has been active too, but holds nothing.
         let is_displaced = || {
             consumer.unsettled_count() == 0
-                && self.non_transient().any(|other| other.unsettled_count() > 0)
+                && self
+                    .non_transient()
+                    .any(|other| other.unsettled_count() > 0)
         };
         let is_first = was_active && !is_displaced();
         if is_first && !consumer.options.is_transient {
@@ -323,7 +346,9 @@ impl ConsumerSet {
             consumer.holder
         };
         let holders = Vec::from_iter(
-            self.list.extract_if(.., |consumer| should_remove(consumer)).map(detach),
+            self.list
+                .extract_if(.., |consumer| should_remove(consumer))
+                .map(detach),
         );
 
         if !holders.is_empty() {
@@ -337,10 +362,18 @@ impl ConsumerSet {
         let totals = self
             .list
             .iter()
-            .fold(self.departed_totals, |totals, consumer| consumer.add_to_totals(totals));
+            .fold(self.departed_totals, |totals, consumer| {
+                consumer.add_to_totals(totals)
+            });
         let (previous, previous_at) = std::mem::replace(&mut self.last_measurement, (totals, now));
-        let seconds = now.saturating_sub(previous_at.max(started_at)).as_secs_f64().max(1.0);
-        let increases = [totals.delivered - previous.delivered, totals.settled - previous.settled];
+        let seconds = now
+            .saturating_sub(previous_at.max(started_at))
+            .as_secs_f64()
+            .max(1.0);
+        let increases = [
+            totals.delivered - previous.delivered,
+            totals.settled - previous.settled,
+        ];
         self.rates = increases.map(|increase| increase as f64 / seconds);
     }
 
@@ -348,7 +381,11 @@ impl ConsumerSet {
     /// nothing.
     pub(super) fn rates_since(&self, time: Duration) -> [f64; 2] {
         let (_, measured_at) = self.last_measurement;
-        if measured_at > time { self.rates } else { [0.0; 2] }
+        if measured_at > time {
+            self.rates
+        } else {
+            [0.0; 2]
+        }
     }
 
     /// Moves the cursors of the consumers with selectors back to `offset`, because a record there may be ready again. Browsers stay where they are.
@@ -367,7 +404,9 @@ impl ConsumerSet {
         queue_arguments: &QueueArguments,
     ) -> impl Iterator<Item = (usize, &mut PartitionConsumer)> + use<'_> {
         let active_index = if queue_arguments.has_single_consumer {
-            self.list.iter().position(|consumer| !consumer.options.is_transient)
+            self.list
+                .iter()
+                .position(|consumer| !consumer.options.is_transient)
         } else {
             None
         };
@@ -449,11 +488,17 @@ impl ConsumerSet {
         }
 
         let (chosen_index, _) = best?;
-        let PartitionConsumer { sent_count: sent, settled_count: settled, .. } =
-            self.list.get(chosen_index)?;
+        let PartitionConsumer {
+            sent_count: sent,
+            settled_count: settled,
+            ..
+        } = self.list.get(chosen_index)?;
         let unsettled = sent.cast_signed() - settled;
-        self.next_index =
-            if keeps_round_robin_turn(unsettled, *sent) { chosen_index } else { chosen_index + 1 };
+        self.next_index = if keeps_round_robin_turn(unsettled, *sent) {
+            chosen_index
+        } else {
+            chosen_index + 1
+        };
         self.assign_group(group, self.list.get(chosen_index)?.id);
         self.list.get_mut(chosen_index)
     }
@@ -493,15 +538,24 @@ impl ConsumerSet {
                 continue;
             };
             self.may_have_output = true;
-            let Some(responder) = consumer.waiting_fetch.take() else { continue };
+            let Some(responder) = consumer.waiting_fetch.take() else {
+                continue;
+            };
 
             let epoch = epoch_of(Offset(first.offset));
             let same_epoch = consumer
                 .send_buffer
                 .iter()
                 .take_while(|delivery| epoch_of(Offset(delivery.offset)) == epoch);
-            let messages = consumer.send_buffer.range(..same_epoch.count()).cloned().collect();
-            let _ = responder.send(QueueResponse::Fetched { epoch: epoch.0, messages });
+            let messages = consumer
+                .send_buffer
+                .range(..same_epoch.count())
+                .cloned()
+                .collect();
+            let _ = responder.send(QueueResponse::Fetched {
+                epoch: epoch.0,
+                messages,
+            });
         }
     }
 }

@@ -18,14 +18,24 @@ impl Dispatcher {
     fn progress_ends(&self) -> Vec<Offset> {
         self.priority_levels
             .iter()
-            .map(|priority_level| priority_level.progress.update(|progress| progress.end_offset()))
+            .map(|priority_level| {
+                priority_level
+                    .progress
+                    .update(|progress| progress.end_offset())
+            })
             .collect()
     }
 
     /// Reads the log up to the offset `end` to count the waiting messages and their bytes, if this queue needs such a count (`backlog`). Returns false if it has reached its limit of reads, and has to be called again.
     pub(super) async fn count_backlog(&mut self, end: Offset) -> Result<bool> {
-        let progress_ends = if self.backlog.is_some() { self.progress_ends() } else { Vec::new() };
-        let Some(backlog) = &mut self.backlog else { return Ok(true) };
+        let progress_ends = if self.backlog.is_some() {
+            self.progress_ends()
+        } else {
+            Vec::new()
+        };
+        let Some(backlog) = &mut self.backlog else {
+            return Ok(true);
+        };
         let queue_arguments = &self.queue.arguments;
         // The counts were reset, so counting starts anew.
         if backlog.count_and_bytes_by_level.is_empty() {
@@ -47,7 +57,11 @@ impl Dispatcher {
             }
         }
 
-        while let Some(offsets) = self.backlog.as_mut().and_then(Backlog::pop_unmeasured_range) {
+        while let Some(offsets) = self
+            .backlog
+            .as_mut()
+            .and_then(Backlog::pop_unmeasured_range)
+        {
             self.count_requeued_bytes(offsets).await?;
             if reads_left.next().is_none() {
                 return Ok(false);
@@ -64,7 +78,9 @@ impl Dispatcher {
                     .filter(|ready_offset| *ready_offset < progress.end_offset())
             })
         });
-        let first_ready = first_ready_by_level.min().filter(|offset| *offset < offsets.end);
+        let first_ready = first_ready_by_level
+            .min()
+            .filter(|offset| *offset < offsets.end);
         let Some((first_ready, backlog)) = first_ready.zip(self.backlog.as_mut()) else {
             return Ok(());
         };
@@ -78,7 +94,11 @@ impl Dispatcher {
         // After a failed read, the range has to be measured again.
         let window = window.inspect_err(|_| backlog.mark_requeued(offsets.clone()))?;
 
-        for entry in window.entries.iter().take_while(|entry| entry.offset < offsets.end) {
+        for entry in window
+            .entries
+            .iter()
+            .take_while(|entry| entry.offset < offsets.end)
+        {
             let ready_offset = entry.offset;
             let info = DispatchInfo::from_record(&entry.record());
             let priority_level = &self.priority_levels
@@ -102,7 +122,10 @@ impl Dispatcher {
         let may_need_count = !self.postponed_requests.is_empty() || self.consumers.is_empty();
         if self.backlog.is_some()
             || !may_need_count
-            || self.priority_levels[0].progress.update(|progress| progress.end_offset()) >= end
+            || self.priority_levels[0]
+                .progress
+                .update(|progress| progress.end_offset())
+                >= end
             || self.gap_check_end == end
         {
             return false;
@@ -110,15 +133,21 @@ impl Dispatcher {
         self.gap_check_end = end;
 
         let has_gaps = self.partition.delays_delivery()
-            || self.partition.log().is_ok_and(|log| log.has_ended_transactions());
+            || self
+                .partition
+                .log()
+                .is_ok_and(|log| log.has_ended_transactions());
         self.backlog = has_gaps.then(Backlog::default);
         has_gaps
     }
 
     /// Returns the counts that the next dispatcher can reuse.
     pub(super) fn backlog_counts(&self) -> Option<Box<BacklogCounts>> {
-        let Backlog { counted_end: end, count_and_bytes_by_level: sums, .. } =
-            self.backlog.as_ref()?;
+        let Backlog {
+            counted_end: end,
+            count_and_bytes_by_level: sums,
+            ..
+        } = self.backlog.as_ref()?;
         Some(Box::new(BacklogCounts {
             progress_ends: self.progress_ends(),
             count_and_bytes_by_level: sums.clone(),
@@ -129,10 +158,15 @@ impl Dispatcher {
     /// Reuses the counts of waiting messages from the previous dispatcher, to save reading the log again. They are dropped if the progress has moved, if retention has deleted counted records, or if the queue has a length limit.
     pub(super) fn restore_backlog_counts(
         &mut self,
-        BacklogCounts { progress_ends: ends, count_and_bytes_by_level: sums, counted_end: end }: BacklogCounts,
+        BacklogCounts {
+            progress_ends: ends,
+            count_and_bytes_by_level: sums,
+            counted_end: end,
+        }: BacklogCounts,
     ) {
-        let is_still_in_log =
-            ends.iter().all(|progress_end| *progress_end >= self.partition.log_start());
+        let is_still_in_log = ends
+            .iter()
+            .all(|progress_end| *progress_end >= self.partition.log_start());
         if is_still_in_log && ends == self.progress_ends() && !self.queue.arguments.is_limited() {
             let backlog = self.backlog.insert(Backlog::default());
             backlog.counted_end = end;

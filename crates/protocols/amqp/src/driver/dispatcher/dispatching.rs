@@ -77,10 +77,16 @@ impl Dispatcher {
             return (offsets.end - offsets.start - self.stream_gap_count).max(0);
         }
 
-        let requeued: i64 = self.priority_levels.iter().map(PriorityLevel::requeued_count).sum();
+        let requeued: i64 = self
+            .priority_levels
+            .iter()
+            .map(PriorityLevel::requeued_count)
+            .sum();
         let undelivered_by_offsets = || {
             (self.partition.last_stable_offset()
-                - self.priority_levels[0].progress.update(|progress| progress.end_offset()))
+                - self.priority_levels[0]
+                    .progress
+                    .update(|progress| progress.end_offset()))
             .max(0)
         };
         // While a read is stalled, each offset that could not be counted stands for one message.
@@ -92,10 +98,13 @@ impl Dispatcher {
             }
         };
         requeued
-            + self.backlog.as_ref().map_or_else(undelivered_by_offsets, |backlog| {
-                let (count, _) = backlog.count_and_bytes();
-                count + uncounted(backlog.counted_end)
-            })
+            + self
+                .backlog
+                .as_ref()
+                .map_or_else(undelivered_by_offsets, |backlog| {
+                    let (count, _) = backlog.count_and_bytes();
+                    count + uncounted(backlog.counted_end)
+                })
     }
 
     /// Dispatches all records that can go now. Returns false if the pass is incomplete, and has to be repeated.
@@ -117,8 +126,12 @@ impl Dispatcher {
     /// Frees the large cached reads after a dispatch pass. One stays only if consumers or an incomplete pass still need it, and the node's read-ahead budget covers it.
     fn release_unneeded_read_windows(&mut self, is_pass_complete: bool) {
         let read_cache = &self.queue_manager.internal_client.drivers.leases;
-        for PriorityLevel { read_window: window, waiting_head: head, cache_permit, .. } in
-            &mut self.priority_levels
+        for PriorityLevel {
+            read_window: window,
+            waiting_head: head,
+            cache_permit,
+            ..
+        } in &mut self.priority_levels
         {
             let is_used = !self.consumers.is_empty() && window.entries.len() > 1 && head.is_some();
             let should_keep =
@@ -126,8 +139,9 @@ impl Dispatcher {
             cache_permit
                 .take_if(|permit| !should_keep || permit.num_permits() != window.retained_bytes);
             if window.retained_bytes > SMALL_DELIVERY_BYTES_MAX && cache_permit.is_none() {
-                *cache_permit =
-                    should_keep.then(|| read_cache.reserve_cache(window.retained_bytes)).flatten();
+                *cache_permit = should_keep
+                    .then(|| read_cache.reserve_cache(window.retained_bytes))
+                    .flatten();
                 if cache_permit.is_none() {
                     *window = RecordWindow::default();
                 }
@@ -153,7 +167,9 @@ impl Dispatcher {
             })
         {
             DirectQueue::skip_deleted(
-                self.priority_levels.iter().map(|priority_level| &priority_level.progress),
+                self.priority_levels
+                    .iter()
+                    .map(|priority_level| &priority_level.progress),
             );
             self.reset_backlog();
         }
@@ -171,12 +187,19 @@ impl Dispatcher {
             return Ok(false);
         }
 
-        let end = self.backlog.as_ref().map_or(end, |backlog| backlog.counted_end);
+        let end = self
+            .backlog
+            .as_ref()
+            .map_or(end, |backlog| backlog.counted_end);
         let mut next_new_arrivals_start = end;
         let is_limited = self.queue.arguments.is_limited();
         // Only a length limit needs the number of requeued records.
         let requeued_count = |priority_level: &PriorityLevel| {
-            if is_limited { priority_level.requeued_count() } else { 0 }
+            if is_limited {
+                priority_level.requeued_count()
+            } else {
+                0
+            }
         };
 
         let mut requeued_in_other_levels: i64 =
@@ -220,7 +243,10 @@ impl Dispatcher {
         next_new_arrivals_start: &mut Offset,
     ) -> Option<Offset> {
         let PriorityLevel {
-            progress: progress_store, read_window: window, waiting_head: head, ..
+            progress: progress_store,
+            read_window: window,
+            waiting_head: head,
+            ..
         } = &mut self.priority_levels[priority_level];
         let mut pass = PriorityDispatch {
             arguments: &self.queue.arguments,
@@ -303,8 +329,11 @@ impl<'a> PriorityDispatch<'a> {
                 && (!is_expired || (is_first_delivery && offset >= self.new_arrivals_start))
                 && progress.can_track(offset);
             let dispatched = self.to_dispatched(entry, failed_deliveries, is_first_delivery);
-            let urgency =
-                if is_expired || is_overflowing { Urgency::LastChance } else { Urgency::CanWait };
+            let urgency = if is_expired || is_overflowing {
+                Urgency::LastChance
+            } else {
+                Urgency::CanWait
+            };
             if is_deliverable
                 && let Some(consumer) = self.consumers.choose_for_record(
                     entry,
@@ -324,7 +353,11 @@ impl<'a> PriorityDispatch<'a> {
                 // The TTL is zero, and a consumer is held up only by deliveries in transit, so the record waits briefly.
                 *self.next_new_arrivals_start = offset.min(*self.next_new_arrivals_start);
                 let expires_ms = Some(self.now_ms + ZERO_TTL_CHECK_INTERVAL_MS);
-                *self.waiting_head = Some(WaitingHead { offset, failed_deliveries, expires_ms });
+                *self.waiting_head = Some(WaitingHead {
+                    offset,
+                    failed_deliveries,
+                    expires_ms,
+                });
                 return None;
             } else {
                 let cause = if exceeds_delivery_limit {
@@ -334,8 +367,11 @@ impl<'a> PriorityDispatch<'a> {
                 } else if is_overflowing {
                     DeadLetterCause::Full
                 } else {
-                    *self.waiting_head =
-                        Some(WaitingHead { offset, failed_deliveries, expires_ms });
+                    *self.waiting_head = Some(WaitingHead {
+                        offset,
+                        failed_deliveries,
+                        expires_ms,
+                    });
                     return None;
                 };
                 if !self.discard(progress, offset, failed_deliveries, cause) {
@@ -408,7 +444,8 @@ impl<'a> PriorityDispatch<'a> {
                 }
 
                 let is_unexpired = record.is_some_and(|(entry, info)| {
-                    self.expiry_ms(entry, info).is_none_or(|ms| ms > self.now_ms)
+                    self.expiry_ms(entry, info)
+                        .is_none_or(|ms| ms > self.now_ms)
                 });
                 let group_owner = record
                     .and_then(|(entry, info)| self.consumers.group_owner(entry, info.group_hash));
@@ -429,7 +466,9 @@ impl<'a> PriorityDispatch<'a> {
                 }
 
                 consumer.cursors[priority_level] = offset.next();
-                let Some(((_, info), dispatched)) = record.zip(dispatched) else { continue };
+                let Some(((_, info), dispatched)) = record.zip(dispatched) else {
+                    continue;
+                };
                 if !is_browser && offset >= progress.end_offset() {
                     self.track_ready_record(progress, offset, info);
                 }
@@ -540,7 +579,10 @@ impl<'a> PriorityDispatch<'a> {
 
         // Every priority passes the same gap, so only the lowest one counts it.
         if self.priority_level == 0
-            && self.read_window.first_at_or_after(offset).is_none_or(|entry| entry.offset > offset)
+            && self
+                .read_window
+                .first_at_or_after(offset)
+                .is_none_or(|entry| entry.offset > offset)
         {
             self.progress_store.skip_missing(progress, offset..gap_end);
         } else {
@@ -550,12 +592,17 @@ impl<'a> PriorityDispatch<'a> {
     }
 
     fn exceeds_delivery_limit(&self, failures: i16) -> bool {
-        self.arguments.delivery_limit.is_some_and(|limit| i64::from(failures) > limit)
+        self.arguments
+            .delivery_limit
+            .is_some_and(|limit| i64::from(failures) > limit)
     }
 
     /// Returns when a record expires: by the TTL that its queue had when it arrived, or by its own, whichever comes first. `None` means never.
     fn expiry_ms(&self, entry: &Entry, info: DispatchInfo) -> Option<i64> {
-        let ttl_at_arrival = self.earlier_ttls.iter().find(|ttl| entry.timestamp.0 < ttl.until_ms);
+        let ttl_at_arrival = self
+            .earlier_ttls
+            .iter()
+            .find(|ttl| entry.timestamp.0 < ttl.until_ms);
         ttl_at_arrival
             .map_or(self.arguments.message_ttl_ms, |ttl| ttl.ttl_ms)
             .map(|ms| entry.timestamp.plus_ms(ms).0)
@@ -593,15 +640,18 @@ impl<'a> PriorityDispatch<'a> {
             return false;
         }
 
-        self.backlog.as_ref().map(Backlog::count_and_bytes).is_some_and(
-            |(undelivered_count, bytes)| {
+        self.backlog
+            .as_ref()
+            .map(Backlog::count_and_bytes)
+            .is_some_and(|(undelivered_count, bytes)| {
                 let (requeued_count, _) = progress.in_flight_counts();
                 let ready_count =
                     undelivered_count + self.requeued_in_other_levels + requeued_count;
-                self.arguments.length_max.is_some_and(|max| ready_count > max)
+                self.arguments
+                    .length_max
+                    .is_some_and(|max| ready_count > max)
                     || self.arguments.bytes_max.is_some_and(|max| bytes > max)
-            },
-        )
+            })
     }
 
     /// Removes a record from the queue for `cause`. Without dead-lettering, the record is dropped. Otherwise it stays acquired until its dead letter is stored. Returns false, and does nothing, if the progress cannot track another record.

@@ -72,8 +72,14 @@ impl PendingDeadLetters {
     /// Makes all dead letters of an attempt count as finished, if the queue was purged while the attempt ran.
     pub(super) fn apply_purge(&mut self, attempt: &mut DeadLetterAttempt) {
         if std::mem::take(&mut self.is_attempt_purged) {
-            let DeadLetterAttempt { finished, to_retry, rejected, unroutable, orphaned, .. } =
-                attempt;
+            let DeadLetterAttempt {
+                finished,
+                to_retry,
+                rejected,
+                unroutable,
+                orphaned,
+                ..
+            } = attempt;
             for unfinished in [to_retry, rejected, unroutable, orphaned] {
                 finished.append(unfinished);
             }
@@ -82,12 +88,16 @@ impl PendingDeadLetters {
 
     /// Queues some of the rejected dead letters for another attempt.
     pub(super) fn retry_rejected(&mut self) {
-        self.waiting.extend(self.rejected.drain(..self.rejected.len().min(REJECTED_RETRIES_MAX)));
+        self.waiting.extend(
+            self.rejected
+                .drain(..self.rejected.len().min(REJECTED_RETRIES_MAX)),
+        );
     }
 
     /// Registers a request to store all pending dead letters. `responder` gets its response once each of them has had its last attempt. Dead letters that are added later do not delay that.
     pub(super) fn request_flush(&mut self, responder: ResponseSender) {
-        self.active_flush_requests.retain(|responder| !responder.is_closed());
+        self.active_flush_requests
+            .retain(|responder| !responder.is_closed());
         self.new_flush_requests.push(responder);
     }
 
@@ -104,7 +114,8 @@ impl PendingDeadLetters {
             return None;
         }
         if !self.new_flush_requests.is_empty() {
-            self.active_flush_requests.append(&mut self.new_flush_requests);
+            self.active_flush_requests
+                .append(&mut self.new_flush_requests);
             self.awaiting_last_attempt
                 .extend(self.rejected.drain(..).chain(self.waiting.drain(..)));
         }
@@ -121,11 +132,18 @@ impl PendingDeadLetters {
             }
         }
 
-        let source =
-            if is_last_attempt { &mut self.awaiting_last_attempt } else { &mut self.waiting };
+        let source = if is_last_attempt {
+            &mut self.awaiting_last_attempt
+        } else {
+            &mut self.waiting
+        };
         self.in_flight_count = source.len().min(ATTEMPT_RECORDS_MAX);
-        (self.in_flight_count > 0)
-            .then(|| (source.drain(..self.in_flight_count).collect(), is_last_attempt))
+        (self.in_flight_count > 0).then(|| {
+            (
+                source.drain(..self.in_flight_count).collect(),
+                is_last_attempt,
+            )
+        })
     }
 
     /// Forgets all dead letters, including those of the current attempt. Requests to store them stay, and still get their responses.
@@ -169,15 +187,21 @@ impl PendingDeadLetters {
 
         self.rejected.extend(rejected);
         self.waiting.extend(unroutable);
-        let source =
-            if is_last_attempt { &mut self.awaiting_last_attempt } else { &mut self.waiting };
+        let source = if is_last_attempt {
+            &mut self.awaiting_last_attempt
+        } else {
+            &mut self.waiting
+        };
         // They go back to the front, so that their order holds.
         for dead_letter in to_retry.into_iter().rev() {
             source.push_front(dead_letter);
         }
 
-        self.failed_attempts =
-            if finished.is_empty() { self.failed_attempts.saturating_add(1) } else { 0 };
+        self.failed_attempts = if finished.is_empty() {
+            self.failed_attempts.saturating_add(1)
+        } else {
+            0
+        };
         let is_first_failure = has_failed && !self.has_last_attempt_failed;
         self.has_last_attempt_failed = has_failed;
         (finished, is_first_failure)
@@ -230,7 +254,10 @@ mod tests {
         });
 
         let (unroutable, is_last) = letters.start_attempt(false).unwrap();
-        assert_eq!((unroutable[0].offset, unroutable.len(), is_last), (Offset(1), 1, true));
+        assert_eq!(
+            (unroutable[0].offset, unroutable.len(), is_last),
+            (Offset(1), 1, true)
+        );
         assert!(answer.try_recv().is_err());
         letters.finish_attempt(DeadLetterAttempt {
             unroutable,
@@ -240,7 +267,10 @@ mod tests {
 
         // The queue may stay after all, so the unroutable one is kept.
         let (rest, is_last) = letters.start_attempt(false).unwrap();
-        assert_eq!((rest.len(), is_last, answer.try_recv().is_ok()), (2, false, true));
+        assert_eq!(
+            (rest.len(), is_last, answer.try_recv().is_ok()),
+            (2, false, true)
+        );
     }
 
     #[test]
@@ -257,12 +287,21 @@ mod tests {
             ..DeadLetterAttempt::default()
         };
         letters.apply_purge(&mut attempt);
-        assert_eq!((letters.finish_attempt(attempt).0.len(), letters.len()), (2, 1));
+        assert_eq!(
+            (letters.finish_attempt(attempt).0.len(), letters.len()),
+            (2, 1)
+        );
 
         let (left, _) = letters.start_attempt(false).unwrap();
-        let mut attempt = DeadLetterAttempt { to_retry: left, ..DeadLetterAttempt::default() };
+        let mut attempt = DeadLetterAttempt {
+            to_retry: left,
+            ..DeadLetterAttempt::default()
+        };
         letters.apply_purge(&mut attempt);
-        assert_eq!((letters.finish_attempt(attempt).0.len(), letters.len()), (0, 1));
+        assert_eq!(
+            (letters.finish_attempt(attempt).0.len(), letters.len()),
+            (0, 1)
+        );
     }
 
     #[test]
@@ -296,8 +335,10 @@ mod tests {
 
         letters.retry_rejected();
         let (done, _) = letters.start_attempt(false).unwrap();
-        letters
-            .finish_attempt(DeadLetterAttempt { finished: done, ..DeadLetterAttempt::default() });
+        letters.finish_attempt(DeadLetterAttempt {
+            finished: done,
+            ..DeadLetterAttempt::default()
+        });
         assert!(!letters.blocks_deletion());
     }
 }

@@ -22,13 +22,17 @@ use crate::limits::MEMBER_SILENCE_MAX;
 impl Dispatcher {
     /// Handles a request to the dispatcher, or postpones it until after the next dispatch pass. `None` is only a wake-up after a change of the metadata.
     pub(super) fn handle_request(&mut self, message: DispatcherMessage) {
-        let Some((request, responder)) = message else { return self.drop_lost_consumers() };
+        let Some((request, responder)) = message else {
+            return self.drop_lost_consumers();
+        };
         let now = self.queue_manager.now();
         self.last_request_at = now;
         if self.consumers.non_transient().next().is_some()
             || matches!(
                 request,
-                QueueRequest::Count { is_client_use: true } | QueueRequest::Update { .. }
+                QueueRequest::Count {
+                    is_client_use: true
+                } | QueueRequest::Update { .. }
             )
         {
             self.last_used_at = now;
@@ -38,37 +42,50 @@ impl Dispatcher {
             QueueRequest::Attach(attach) => drop(responder.send(self.attach_consumer(*attach))),
             QueueRequest::Activity => {
                 let consumers = self.consumers.non_transient().map(|consumer| {
-                    (consumer.identity.clone(), consumer.origin.clone(), consumer.unsettled_count())
+                    (
+                        consumer.identity.clone(),
+                        consumer.origin.clone(),
+                        consumer.unsettled_count(),
+                    )
                 });
-                let rates =
-                    self.consumers.rates_since(now.saturating_sub(2 * super::TICK_INTERVAL));
+                let rates = self
+                    .consumers
+                    .rates_since(now.saturating_sub(2 * super::TICK_INTERVAL));
                 drop(responder.send(QueueResponse::Activity(rates, consumers.collect())));
             }
-            QueueRequest::Fetch { consumer_id, received_count, wants_records } => {
-                match self.consumers.get_mut(consumer_id) {
-                    Some(consumer) => {
-                        consumer.confirm_received(received_count);
-                        consumer.last_heard_at = now;
-                        if wants_records {
-                            consumer.waiting_fetch = Some(responder);
-                        } else {
-                            drop(responder.send(QueueResponse::Fetched {
-                                epoch: self.leader_epoch.0,
-                                messages: Vec::new(),
-                            }));
-                        }
+            QueueRequest::Fetch {
+                consumer_id,
+                received_count,
+                wants_records,
+            } => match self.consumers.get_mut(consumer_id) {
+                Some(consumer) => {
+                    consumer.confirm_received(received_count);
+                    consumer.last_heard_at = now;
+                    if wants_records {
+                        consumer.waiting_fetch = Some(responder);
+                    } else {
+                        drop(responder.send(QueueResponse::Fetched {
+                            epoch: self.leader_epoch.0,
+                            messages: Vec::new(),
+                        }));
                     }
-                    None => drop(responder.send(QueueResponse::UnknownConsumer)),
                 }
-            }
-            QueueRequest::Update { consumer_id, ref update } => {
+                None => drop(responder.send(QueueResponse::UnknownConsumer)),
+            },
+            QueueRequest::Update {
+                consumer_id,
+                ref update,
+            } => {
                 match self.apply_consumer_update(consumer_id, update) {
                     None => drop(responder.send(QueueResponse::UnknownConsumer)),
                     // The last consumer of an auto-delete queue gets its response once the queue is deleted.
                     Some(sent_count) if self.has_lost_last_consumer() => {
                         self.responses_after_deletion.push((
                             responder,
-                            QueueResponse::Updated { sent_count, ready_count: 0 },
+                            QueueResponse::Updated {
+                                sent_count,
+                                ready_count: 0,
+                            },
                         ));
                     }
                     Some(_) if update.is_drain && !update.is_leaving => {
@@ -77,11 +94,17 @@ impl Dispatcher {
                     Some(sent_count) if update.is_leaving || update.needs_sync => {
                         self.respond_once_stored(
                             responder,
-                            QueueResponse::Updated { sent_count, ready_count: 0 },
+                            QueueResponse::Updated {
+                                sent_count,
+                                ready_count: 0,
+                            },
                         );
                     }
                     Some(sent_count) => {
-                        drop(responder.send(QueueResponse::Updated { sent_count, ready_count: 0 }));
+                        drop(responder.send(QueueResponse::Updated {
+                            sent_count,
+                            ready_count: 0,
+                        }));
                     }
                 }
             }
@@ -102,11 +125,15 @@ impl Dispatcher {
                             consumer.identity.address,
                             connection.unwrap_or_default()
                         );
-                        crate::driver::rpc::ConsumerView { address, ..consumer.identity.clone() }
+                        crate::driver::rpc::ConsumerView {
+                            address,
+                            ..consumer.identity.clone()
+                        }
                     }));
-                drop(
-                    responder.send(QueueResponse::Counted(Depth { consumers, ..Depth::default() })),
-                );
+                drop(responder.send(QueueResponse::Counted(Depth {
+                    consumers,
+                    ..Depth::default()
+                })));
             }
         }
     }
@@ -136,7 +163,9 @@ impl Dispatcher {
     /// Whether records for a consumer have yet to be read from the log.
     fn awaits_read(&mut self, consumer_id: u64) -> bool {
         if self.queue.arguments.is_stream() {
-            self.consumers.get_mut(consumer_id).is_some_and(|consumer| consumer.awaits_read)
+            self.consumers
+                .get_mut(consumer_id)
+                .is_some_and(|consumer| consumer.awaits_read)
         } else {
             self.read_stall.is_some()
         }
@@ -147,7 +176,13 @@ impl Dispatcher {
         for (request, responder) in std::mem::take(&mut self.postponed_requests) {
             // A declaration must not find a queue that is about to be deleted. A drain must not find a queue empty while its head is still
             // in tiered storage.
-            if (self.is_deleting && matches!(request, QueueRequest::Count { is_client_use: true }))
+            if (self.is_deleting
+                && matches!(
+                    request,
+                    QueueRequest::Count {
+                        is_client_use: true
+                    }
+                ))
                 || matches!(request, QueueRequest::Update { consumer_id, .. } if self.awaits_read(consumer_id))
             {
                 self.postponed_requests.push((request, responder));
@@ -157,7 +192,12 @@ impl Dispatcher {
             // A purge that has failed for its client must not drop the messages that were sent since.
             let has_caller_given_up = || {
                 responder.is_closed()
-                    || self.queue_manager.node().link().check(&responder.validity).is_err()
+                    || self
+                        .queue_manager
+                        .node()
+                        .link()
+                        .check(&responder.validity)
+                        .is_err()
             };
             if matches!(request, QueueRequest::Purge) && has_caller_given_up() {
                 continue;
@@ -169,7 +209,11 @@ impl Dispatcher {
             }
 
             let ready = self.ready_count();
-            if let QueueRequest::Update { consumer_id, update } = request {
+            if let QueueRequest::Update {
+                consumer_id,
+                update,
+            } = request
+            {
                 let response = self.consumers.get_mut(consumer_id).map_or(
                     QueueResponse::UnknownConsumer,
                     |consumer| {
@@ -189,8 +233,11 @@ impl Dispatcher {
                 continue;
             }
 
-            let unacknowledged: i64 =
-                self.priority_levels.iter().map(PriorityLevel::acquired_count).sum();
+            let unacknowledged: i64 = self
+                .priority_levels
+                .iter()
+                .map(PriorityLevel::acquired_count)
+                .sum();
             let (extra_count, extra_bytes) = match request {
                 QueueRequest::CountAll { for_deletion } => {
                     let in_transit = self.dead_letters.len() + self.consumers.in_transit_count();
@@ -201,7 +248,10 @@ impl Dispatcher {
                 _ => (0, 0),
             };
 
-            let (_, ready_bytes) = self.backlog.as_ref().map_or((0, 0), Backlog::count_and_bytes);
+            let (_, ready_bytes) = self
+                .backlog
+                .as_ref()
+                .map_or((0, 0), Backlog::count_and_bytes);
             let depth = Depth {
                 ready: ready + extra_count,
                 bytes: ready_bytes + extra_bytes,
@@ -241,10 +291,16 @@ impl Dispatcher {
         let read_size = (usize::try_from(bytes_max).unwrap_or(usize::MAX), true);
         let log = self.partition.touch_log_if_open();
         let slice = log.and_then(|log| {
-            log.try_read(counted_end..end, read_size, broker::DiskWait::Never).ok()?
+            log.try_read(counted_end..end, read_size, broker::DiskWait::Never)
+                .ok()?
         });
         let complete_slice = slice.filter(|slice| slice.next_offset >= end);
-        (count, complete_slice.and_then(|slice| slice.len().try_into().ok()).unwrap_or(bytes_max))
+        (
+            count,
+            complete_slice
+                .and_then(|slice| slice.len().try_into().ok())
+                .unwrap_or(bytes_max),
+        )
     }
 
     /// Drops all messages that wait for a consumer. Pending dead letters go too if the queue has no dead-letter exchange, or if some are stuck because of an ACL or a removed policy (`has_protected`).
@@ -257,7 +313,12 @@ impl Dispatcher {
 
         if self.dead_letters.has_protected() || self.queue.arguments.dead_letter_exchange.is_none()
         {
-            for DeadLetter { priority_level, offset, .. } in self.dead_letters.purge() {
+            for DeadLetter {
+                priority_level,
+                offset,
+                ..
+            } in self.dead_letters.purge()
+            {
                 self.priority_levels[priority_level]
                     .progress
                     .update(|progress| progress.mark_done(offset..offset.next()));
@@ -269,7 +330,9 @@ impl Dispatcher {
             _ => self.partition.last_stable_offset(),
         };
         for priority_level in &self.priority_levels {
-            priority_level.progress.update(|progress| _ = progress.skip(Offset::ZERO..end));
+            priority_level
+                .progress
+                .update(|progress| _ = progress.skip(Offset::ZERO..end));
         }
         self.reset_backlog();
     }
@@ -312,18 +375,32 @@ impl Dispatcher {
             .filter_map(|claim| self.validate_delivered_range(claim))
             .collect::<Vec<_>>()
         {
-            self.priority_levels[priority_level].progress.update(|progress| {
-                for offset in offsets.start.0..offsets.end.0 {
-                    _ = progress.acquire_record(Offset(offset), &holder);
-                }
-            });
+            self.priority_levels[priority_level]
+                .progress
+                .update(|progress| {
+                    for offset in offsets.start.0..offsets.end.0 {
+                        _ = progress.acquire_record(Offset(offset), &holder);
+                    }
+                });
             self.reset_backlog();
         }
 
-        let filter = options.selector.as_deref().and_then(|text| Selector::parse(text).ok());
-        let memory_pool = self.queue_manager.internal_client.replicas.budget.dispatch_pool();
+        let filter = options
+            .selector
+            .as_deref()
+            .and_then(|text| Selector::parse(text).ok());
+        let memory_pool = self
+            .queue_manager
+            .internal_client
+            .replicas
+            .budget
+            .dispatch_pool();
         let reads_past_head = filter.is_some() || options.is_browser;
-        let cursor_count = if reads_past_head { self.priority_levels.len() } else { 0 };
+        let cursor_count = if reads_past_head {
+            self.priority_levels.len()
+        } else {
+            0
+        };
         let consumer = PartitionConsumer {
             id,
             holder,
@@ -351,19 +428,29 @@ impl Dispatcher {
             last_heard_at: self.last_request_at,
         };
         // Only a consumer that returns before dispatching starts keeps its place as the single active one.
-        self.consumers.add(consumer, was_active && self.last_request_at < self.dispatch_starts_at);
+        self.consumers.add(
+            consumer,
+            was_active && self.last_request_at < self.dispatch_starts_at,
+        );
         QueueResponse::Attached
     }
 
     /// Checks that a range of delivered records still means the same records, and returns its priority level and offsets. `None` if an unclean election since the delivery has given those offsets to other records.
     fn validate_delivered_range(
         &self,
-        DeliveredRange { offsets, priority_level, epoch }: &DeliveredRange,
+        DeliveredRange {
+            offsets,
+            priority_level,
+            epoch,
+        }: &DeliveredRange,
     ) -> Option<(usize, Range<Offset>)> {
         let priority_level = usize::from(*priority_level);
         let offsets = Offset(offsets.start)..Offset(offsets.end);
         let existed_at_delivery = || {
-            let writing_epoch = self.earlier_epochs.iter().find(|(_, end)| offsets.end <= *end);
+            let writing_epoch = self
+                .earlier_epochs
+                .iter()
+                .find(|(_, end)| offsets.end <= *end);
             writing_epoch
                 .is_some_and(|(written_epoch, _)| *written_epoch <= Some(LeaderEpoch(*epoch)))
         };
@@ -382,11 +469,18 @@ impl Dispatcher {
             return Some(sent_count);
         }
 
-        consumer.send_limit = if update.is_cancel { sent_count } else { update.send_limit };
+        consumer.send_limit = if update.is_cancel {
+            sent_count
+        } else {
+            update.send_limit
+        };
         consumer.last_heard_at = self.last_request_at;
         consumer.is_draining = update.is_drain;
-        consumer.settled_count +=
-            update.settlements.iter().map(|(range, _)| range.len()).sum::<i64>();
+        consumer.settled_count += update
+            .settlements
+            .iter()
+            .map(|(range, _)| range.len())
+            .sum::<i64>();
         if update.is_drain {
             consumer.reservation.cancel_wait();
         }
@@ -408,7 +502,8 @@ impl Dispatcher {
         }
 
         if update.is_leaving {
-            self.consumers.remove_where(|consumer| consumer.id == consumer_id);
+            self.consumers
+                .remove_where(|consumer| consumer.id == consumer_id);
             // The consumer has settled all that its client has seen, so the other records do not count as failed deliveries.
             self.release_records(&holder, ReleaseKind::NotDelivered);
         }
@@ -434,43 +529,49 @@ impl Dispatcher {
         let dead_letter_holder = &self.dead_letter_holder;
         let pending_dead_letters = &mut self.dead_letters.waiting;
         let partition = &self.partition;
-        let has_moved_end = self.priority_levels[priority_level].progress.update(|progress| {
-            let end = progress.end_offset();
-            match outcome {
-                Outcome::Accept => progress.mark_done(offsets.clone()),
-                Outcome::Requeue | Outcome::Release => {
-                    progress.release_records(holder, offsets.clone(), outcome == Outcome::Requeue);
-                }
-                Outcome::Reject => {
-                    for offset in (offsets.start.0..offsets.end.0).map(Offset) {
-                        if !progress.is_held_by(offset, holder) {
-                            continue;
-                        }
+        let has_moved_end = self.priority_levels[priority_level]
+            .progress
+            .update(|progress| {
+                let end = progress.end_offset();
+                match outcome {
+                    Outcome::Accept => progress.mark_done(offsets.clone()),
+                    Outcome::Requeue | Outcome::Release => {
+                        progress.release_records(
+                            holder,
+                            offsets.clone(),
+                            outcome == Outcome::Requeue,
+                        );
+                    }
+                    Outcome::Reject => {
+                        for offset in (offsets.start.0..offsets.end.0).map(Offset) {
+                            if !progress.is_held_by(offset, holder) {
+                                continue;
+                            }
 
-                        // `false`: the delivery is not stored as a failed one.
-                        progress.release_records(holder, offset..offset.next(), false);
-                        let (_, earlier_deliveries) = progress.first_available(offset);
-                        let delivery_count = earlier_deliveries.saturating_add(1);
-                        if offset < dead_letters_end
-                            && progress.acquire_record(offset, dead_letter_holder)
-                        {
-                            pending_dead_letters.push_back(DeadLetter {
-                                offset,
-                                priority_level,
-                                cause: DeadLetterCause::Rejected,
-                                delivery_count,
-                                missing_queues: Vec::new(),
-                                was_rejected: false,
-                            });
-                        } else {
-                            DeadLetterCause::Rejected.count_dropped(partition, offset);
-                            progress.mark_done(offset..offset.next());
+                            // `false`: the delivery is not stored as a failed one.
+                            progress.release_records(holder, offset..offset.next(), false);
+                            let (_, earlier_deliveries) = progress.first_available(offset);
+                            let delivery_count = earlier_deliveries.saturating_add(1);
+                            if offset < dead_letters_end
+                                && progress.acquire_record(offset, dead_letter_holder)
+                            {
+                                pending_dead_letters.push_back(DeadLetter {
+                                    offset,
+                                    priority_level,
+                                    cause: DeadLetterCause::Rejected,
+                                    delivery_count,
+                                    missing_queues: Vec::new(),
+                                    was_rejected: false,
+                                });
+                            } else {
+                                DeadLetterCause::Rejected.count_dropped(partition, offset);
+                                progress.mark_done(offset..offset.next());
+                            }
                         }
                     }
                 }
-            }
-            progress.end_offset() > end
-        });
+                progress.end_offset() > end
+            });
 
         // The settlement has passed records that were counted as never delivered.
         if has_moved_end {

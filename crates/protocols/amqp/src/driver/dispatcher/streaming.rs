@@ -30,8 +30,11 @@ impl Dispatcher {
         let partition = topic.and_then(|topic| topic.partition(self.partition.id().index));
         let has_lost_data = partition
             .is_some_and(|partition| partition.election_state.last_loss_epoch() > last_read_epoch);
-        let fallback_offset =
-            if has_lost_data { Offset::ZERO } else { self.partition.local_start() };
+        let fallback_offset = if has_lost_data {
+            Offset::ZERO
+        } else {
+            self.partition.local_start()
+        };
 
         let end = end_offset_for_epoch(&self.earlier_epochs, last_read_epoch, fallback_offset);
         stream.position = stream.position.min(end.0);
@@ -40,8 +43,11 @@ impl Dispatcher {
 
     /// Responds to the waiting fetches of consumers with their records. In a stream queue, a response has the epoch in which its records were written, which the consumer needs to find its position after an unclean election.
     pub(super) fn respond_to_fetches(&mut self) {
-        let earlier_epochs =
-            if self.queue.arguments.is_stream() { &self.earlier_epochs[..] } else { &[] };
+        let earlier_epochs = if self.queue.arguments.is_stream() {
+            &self.earlier_epochs[..]
+        } else {
+            &[]
+        };
         let current_epoch = self.leader_epoch;
         self.consumers.complete_waiting_fetches(|offset| {
             epoch_at_offset(earlier_epochs, current_epoch, offset)
@@ -51,7 +57,12 @@ impl Dispatcher {
     /// The offsets that a consumer of a stream queue can read.
     pub(super) fn stream_offsets(&self) -> Range<Offset> {
         let id = self.partition.id();
-        let first = self.queue_manager.node().image().topology().queue_start(id.topic_id, id.index);
+        let first = self
+            .queue_manager
+            .node()
+            .image()
+            .topology()
+            .queue_start(id.topic_id, id.index);
         let end = self.partition.last_stable_offset();
         self.partition.log_start().max(first).min(end)..end
     }
@@ -141,7 +152,9 @@ impl Dispatcher {
 impl PartitionConsumer {
     /// Sends the consumer the matching records of a read, from its position in the stream on. Returns false if it has no capacity for all of them.
     fn deliver_from_window(&mut self, window: &RecordWindow) -> bool {
-        let first = window.entries.partition_point(|entry| entry.offset.0 < self.stream.position);
+        let first = window
+            .entries
+            .partition_point(|entry| entry.offset.0 < self.stream.position);
         for entry in &window.entries[first..] {
             self.stream.position = entry.offset.0;
             if !(self.matches_selector(entry)
@@ -182,8 +195,15 @@ impl PartitionConsumer {
 fn matches_stream_filter(filter: &StreamFilter, entry: &Entry) -> bool {
     let record = entry.record();
     let message = Message::from_record(&record, entry.timestamp, "");
-    match message.parsed_properties().header("x-stream-filter-value").and_then(Value::as_text) {
-        Some(value) => filter.values.iter().any(|filter_value| filter_value == value),
+    match message
+        .parsed_properties()
+        .header("x-stream-filter-value")
+        .and_then(Value::as_text)
+    {
+        Some(value) => filter
+            .values
+            .iter()
+            .any(|filter_value| filter_value == value),
         None => filter.matches_unfiltered,
     }
 }
@@ -194,7 +214,10 @@ fn end_offset_for_epoch(
     last_read_epoch: LeaderEpoch,
     fallback_offset: Offset,
 ) -> Offset {
-    match earlier_epochs.iter().rfind(|(epoch, _)| *epoch <= Some(last_read_epoch)) {
+    match earlier_epochs
+        .iter()
+        .rfind(|(epoch, _)| *epoch <= Some(last_read_epoch))
+    {
         Some((_, end)) => *end,
         None => fallback_offset,
     }
@@ -216,7 +239,10 @@ mod tests {
 
     #[test]
     fn a_member_goes_back_to_the_first_record_of_a_later_epoch() {
-        let earlier = [(Some(LeaderEpoch(2)), Offset(80)), (Some(LeaderEpoch(5)), Offset(110))];
+        let earlier = [
+            (Some(LeaderEpoch(2)), Offset(80)),
+            (Some(LeaderEpoch(5)), Offset(110)),
+        ];
         let end = |known| end_offset_for_epoch(&earlier, LeaderEpoch(known), Offset(60)).0;
 
         assert_eq!([2, 4, 5, 6].map(end), [80, 80, 110, 110]);
@@ -230,7 +256,13 @@ mod tests {
         assert_eq!([epoch(99), epoch(100)], [LeaderEpoch(1), LeaderEpoch(3)]);
 
         // Another replica has written its own records from 80 on, in epoch 2.
-        let other = [(Some(LeaderEpoch(1)), Offset(80)), (Some(LeaderEpoch(2)), Offset(90))];
-        assert_eq!(end_offset_for_epoch(&other, epoch(99), Offset::ZERO), Offset(80));
+        let other = [
+            (Some(LeaderEpoch(1)), Offset(80)),
+            (Some(LeaderEpoch(2)), Offset(90)),
+        ];
+        assert_eq!(
+            end_offset_for_epoch(&other, epoch(99), Offset::ZERO),
+            Offset(80)
+        );
     }
 }

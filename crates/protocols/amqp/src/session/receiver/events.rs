@@ -55,17 +55,30 @@ impl Delivery {
     /// Decodes the delivered message. A message from a queue always gets an id, and one from a stream queue also its offset.
     #[must_use]
     pub fn message(&self) -> Message<'_> {
-        let queue =
-            self.queue.as_ref().map_or(DIRECT_REPLY_QUEUE, |queue| &queue.declaration.name.local);
+        let queue = self
+            .queue
+            .as_ref()
+            .map_or(DIRECT_REPLY_QUEUE, |queue| &queue.declaration.name.local);
         let record = gateway::stored::parse_record(&self.dispatched.record);
         let dispatched = &self.dispatched;
         let message = Message::from_record(&record, Timestamp(dispatched.timestamp), queue);
-        let Some((topic, partition)) = &self.topic_partition else { return message };
+        let Some((topic, partition)) = &self.topic_partition else {
+            return message;
+        };
         let message = message.with_default_id(|| {
-            full_message_id(&record, (topic, *partition), dispatched.offset, dispatched.timestamp)
+            full_message_id(
+                &record,
+                (topic, *partition),
+                dispatched.offset,
+                dispatched.timestamp,
+            )
         });
 
-        match self.queue.as_ref().filter(|queue| queue.arguments.is_stream()) {
+        match self
+            .queue
+            .as_ref()
+            .filter(|queue| queue.arguments.is_stream())
+        {
             Some(queue) => {
                 let shows_partition = *partition > 0 || !queue.owns_topic;
                 with_stream_offset(
@@ -114,13 +127,21 @@ fn with_stream_offset<'a>(
 
     let properties = message.parsed_properties();
     let old_headers = properties.headers.into_iter().flatten();
-    let mut headers: TableBuilder =
-        old_headers.filter(|(name, _)| ![OFFSET, PARTITION].contains(name)).collect();
+    let mut headers: TableBuilder = old_headers
+        .filter(|(name, _)| ![OFFSET, PARTITION].contains(name))
+        .collect();
     headers.put(OFFSET, Value::long(offset));
     if let Some(partition) = partition {
         headers.put(PARTITION, Value::long(partition.into()));
     }
 
-    let properties = Properties { headers: Some(headers.table()), ..properties }.encode();
-    Message { properties: properties.into(), ..*message }
+    let properties = Properties {
+        headers: Some(headers.table()),
+        ..properties
+    }
+    .encode();
+    Message {
+        properties: properties.into(),
+        ..*message
+    }
 }

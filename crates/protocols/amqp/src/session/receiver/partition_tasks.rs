@@ -59,17 +59,25 @@ pub(super) async fn run_subscription(
     let subscription_token = connection.queue_manager().node().env.random.next_u64();
     loop {
         // A topic can get more partitions.
-        let partition_count =
-            connection.queue_manager().partition_indexes(&queue).len().max(task_count);
+        let partition_count = connection
+            .queue_manager()
+            .partition_indexes(&queue)
+            .len()
+            .max(task_count);
         if let Some(subscription) = shared.lock().subscription(id) {
-            subscription.partitions.resize_with(partition_count, Default::default);
+            subscription
+                .partitions
+                .resize_with(partition_count, Default::default);
         }
         tasks.extend((task_count..partition_count).map(|partition| {
             PartitionTask {
                 connection: &connection,
                 shared: &shared,
                 queue: &queue,
-                partition: SubscribedPartition { subscription: id, partition },
+                partition: SubscribedPartition {
+                    subscription: id,
+                    partition,
+                },
                 subscription_token,
                 is_new_partition: task_count > 0,
             }
@@ -100,7 +108,9 @@ impl PartitionTask<'_> {
                 // An exclusive consumer was faster after a failover. A stopped one may attach, and settle what it has.
                 Err(error) if error.is(Kind::Denied) && was_attached => {
                     was_attached = false;
-                    self.shared.lock().fail_subscription(self.partition.subscription, error);
+                    self.shared
+                        .lock()
+                        .fail_subscription(self.partition.subscription, error);
                     Ok(ConsumerEnd::UnknownToDispatcher)
                 }
                 Err(error) => Err(error),
@@ -133,7 +143,10 @@ impl PartitionTask<'_> {
 
     /// Reads the subscription's state under the lock. `None` if the subscription is gone.
     fn read_state<T>(&self, read: impl FnOnce(&SubscriptionState) -> T) -> Option<T> {
-        self.shared.lock().subscription(self.partition.subscription).map(|state| read(state))
+        self.shared
+            .lock()
+            .subscription(self.partition.subscription)
+            .map(|state| read(state))
     }
 
     /// Waits until `probe` returns a value. It gets the subscription's state and its part of the channel's shared prefetch. Fails if the subscription is gone.
@@ -158,18 +171,31 @@ impl PartitionTask<'_> {
 
     /// Returns the offset at which a consumer continues in this partition of a stream queue. `start` is its `x-stream-offset`, which is resolved only once, so that a failover skips nothing.
     async fn stream_position(&self, start: StreamStart) -> Result<StreamPosition> {
-        let SubscribedPartition { subscription: id, partition: index } = self.partition;
-        if let Some(resolved) = self.read_state(|state| state.partitions[index].position).flatten()
+        let SubscribedPartition {
+            subscription: id,
+            partition: index,
+        } = self.partition;
+        if let Some(resolved) = self
+            .read_state(|state| state.partitions[index].position)
+            .flatten()
         {
             return Ok(resolved);
         }
 
         let internal_client = &self.connection.queue_manager().internal_client;
-        let topic = self.connection.agent().gateway().topic_by_id(self.queue.topic)?;
+        let topic = self
+            .connection
+            .agent()
+            .gateway()
+            .topic_by_id(self.queue.topic)?;
         let partition = PartitionId::of(&topic, index.try_into().unwrap_or(0));
         let locate = |target| internal_client.resolve_offset(partition, target);
         // Everything in a partition that was added after the subscription began is new to it.
-        let start = if self.is_new_partition { StreamStart::First } else { start };
+        let start = if self.is_new_partition {
+            StreamStart::First
+        } else {
+            start
+        };
         // An election during the search must count as one after it.
         let epoch = internal_client.leader_epoch(partition);
         let offset = match start {
@@ -179,17 +205,30 @@ impl PartitionTask<'_> {
             StreamStart::Offset(offset) => offset,
             StreamStart::Time(ms) => locate(Position::WrittenSince(ms.max(0))).await?,
             StreamStart::Age(ms) => {
-                locate(Position::WrittenSince((internal_client.now_ms() - ms).max(0))).await?
+                locate(Position::WrittenSince(
+                    (internal_client.now_ms() - ms).max(0),
+                ))
+                .await?
             }
         };
 
         // A queue that has taken over the topic of a deleted one begins after that queue's messages.
-        let queue_start =
-            internal_client.node().image().topology().queue_start(topic.id, partition.number);
-        let offset = if queue_start.0 > 0 { offset.max(queue_start.0) } else { offset };
+        let queue_start = internal_client
+            .node()
+            .image()
+            .topology()
+            .queue_start(topic.id, partition.number);
+        let offset = if queue_start.0 > 0 {
+            offset.max(queue_start.0)
+        } else {
+            offset
+        };
 
         let is_explicit_offset = matches!(start, StreamStart::Offset(_));
-        let position = StreamPosition { offset, epoch: (!is_explicit_offset).then_some(epoch) };
+        let position = StreamPosition {
+            offset,
+            epoch: (!is_explicit_offset).then_some(epoch),
+        };
         if let Some(subscription) = self.shared.lock().subscription(id) {
             subscription.partitions[index].position = Some(position);
         }
@@ -198,8 +237,11 @@ impl PartitionTask<'_> {
 
     /// Attaches a new consumer to the partition's dispatcher, and returns its id. The consumer claims the messages that the client has not settled. `was_active` says that it got messages from the previous dispatcher, which matters for a single active consumer.
     async fn attach(&self, was_active: bool) -> Result<u64> {
-        let (options, claims) =
-            self.shared.lock().prepare_attach(self.partition).ok_or_else(incomplete_response)?;
+        let (options, claims) = self
+            .shared
+            .lock()
+            .prepare_attach(self.partition)
+            .ok_or_else(incomplete_response)?;
         let caller = self.connection.agent().caller();
         let owner = self.connection.owner();
         let identity = ConsumerView {
@@ -212,8 +254,11 @@ impl PartitionTask<'_> {
         let consumer_id = self.connection.queue_manager().node().env.random.next_u64();
         let no_ack = options.no_ack;
         let stream = if self.queue.arguments.is_stream() {
-            let default_start =
-                if options.is_browser { StreamStart::First } else { StreamStart::Next };
+            let default_start = if options.is_browser {
+                StreamStart::First
+            } else {
+                StreamStart::Next
+            };
             let StreamPosition { offset, epoch } =
                 Box::pin(self.stream_position(options.stream_start.unwrap_or(default_start)))
                     .await?;
@@ -243,7 +288,10 @@ impl PartitionTask<'_> {
             stream: stream.map(|cursor| *cursor).unwrap_or_default(),
         }));
 
-        let is_attached = matches!(self.call_dispatcher(request).await?, QueueResponse::Attached);
+        let is_attached = matches!(
+            self.call_dispatcher(request).await?,
+            QueueResponse::Attached
+        );
         Kind::Denied.ensure(
             is_attached,
             format_args!("queue {} in exclusive use", self.queue.declaration.name),
@@ -270,7 +318,9 @@ impl PartitionTask<'_> {
 
             let until_capacity = async {
                 poll_fn(|context| {
-                    quota_pause.as_mut().map_or(Poll::Ready(()), |pause| pause.poll(context))
+                    quota_pause
+                        .as_mut()
+                        .map_or(Poll::Ready(()), |pause| pause.poll(context))
                 })
                 .await;
                 if reservation.is_pending() {
@@ -281,11 +331,13 @@ impl PartitionTask<'_> {
             };
 
             // If no capacity turns up in time, the request is only a heartbeat that confirms earlier deliveries.
-            let wants_records =
-                timeout(std::mem::replace(&mut next_timeout, TAKE_WAIT), until_capacity)
-                    .await
-                    .transpose()?
-                    .is_some();
+            let wants_records = timeout(
+                std::mem::replace(&mut next_timeout, TAKE_WAIT),
+                until_capacity,
+            )
+            .await
+            .transpose()?
+            .is_some();
 
             // The reservation keeps its position among those that wait for memory, and the others do not have to wait for this response.
             let response = tokio::select! {
@@ -295,13 +347,20 @@ impl PartitionTask<'_> {
             };
 
             // The ACLs may have changed during the wait.
-            if let Err(error) =
-                self.connection.require_on_queue(Action::Read, &self.queue.declaration.name.local)
+            if let Err(error) = self
+                .connection
+                .require_on_queue(Action::Read, &self.queue.declaration.name.local)
             {
-                self.shared.lock().fail_subscription(self.partition.subscription, error);
+                self.shared
+                    .lock()
+                    .fail_subscription(self.partition.subscription, error);
             }
 
-            let QueueResponse::Fetched { epoch, mut messages } = response else {
+            let QueueResponse::Fetched {
+                epoch,
+                mut messages,
+            } = response
+            else {
                 // A consumer that leaves is removed before its last update gets its response.
                 return if self.read_state(SubscriptionState::is_leaving) == Some(true) {
                     std::future::pending().await
@@ -322,7 +381,9 @@ impl PartitionTask<'_> {
                 next_timeout = CONFIRM_DELAY;
                 received_count += messages.len() as u64;
                 *was_active = true;
-                self.shared.lock().buffer_messages(self.partition, epoch, messages);
+                self.shared
+                    .lock()
+                    .buffer_messages(self.partition, epoch, messages);
             }
         }
     }
@@ -336,13 +397,22 @@ impl PartitionTask<'_> {
                 })
                 .await?;
             let is_leaving = update.is_leaving;
-            let QueueResponse::Updated { sent_count, ready_count } =
-                self.call_dispatcher(QueueRequest::Update { consumer_id, update }).await?
+            let QueueResponse::Updated {
+                sent_count,
+                ready_count,
+            } = self
+                .call_dispatcher(QueueRequest::Update {
+                    consumer_id,
+                    update,
+                })
+                .await?
             else {
                 return Ok(ConsumerEnd::UnknownToDispatcher);
             };
 
-            self.shared.lock().on_update_confirmed(self.partition, sent_count, ready_count);
+            self.shared
+                .lock()
+                .on_update_confirmed(self.partition, sent_count, ready_count);
             if is_leaving {
                 return Ok(ConsumerEnd::Left);
             }

@@ -80,7 +80,10 @@ const NOT_WRITTEN_YET: u64 = u64::MAX;
 
 impl SharedChannelState {
     pub(super) fn new(traffic: Arc<VhostTraffic>) -> SharedChannelState {
-        SharedChannelState(Mutex::new(ChannelState { traffic, ..ChannelState::default() }))
+        SharedChannelState(Mutex::new(ChannelState {
+            traffic,
+            ..ChannelState::default()
+        }))
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, ChannelState> {
@@ -94,7 +97,9 @@ impl ReplyConsumer for SharedChannelState {
         let mut state = self.lock();
         let accepted = state.subscriptions.iter().find_map(|(&id, subscription)| {
             let SubscriptionKind::DirectReplies {
-                token: subscription_token, queue_manager, ..
+                token: subscription_token,
+                queue_manager,
+                ..
             } = &subscription.role
             else {
                 return None;
@@ -104,9 +109,14 @@ impl ReplyConsumer for SharedChannelState {
             }
 
             let budget = queue_manager.internal_client.replicas.budget.deliveries();
-            Some((id, budget.try_copy_reply(&record, subscription.buffer.is_empty())?))
+            Some((
+                id,
+                budget.try_copy_reply(&record, subscription.buffer.is_empty())?,
+            ))
         });
-        let Some((id, record)) = accepted else { return false };
+        let Some((id, record)) = accepted else {
+            return false;
+        };
 
         // A direct reply comes from no log, so it has no offset.
         let reply = DispatchedRecord {
@@ -119,7 +129,10 @@ impl ReplyConsumer for SharedChannelState {
             record,
         };
         state.buffer_messages(
-            SubscribedPartition { subscription: id, partition: 0 },
+            SubscribedPartition {
+                subscription: id,
+                partition: 0,
+            },
             0,
             vec![reply],
         );
@@ -148,7 +161,11 @@ impl ReplyConsumer for SharedChannelState {
 impl ChannelState {
     /// Registers the channel's task, which the next change of a subscription wakes.
     pub(super) fn register_waker<T>(&mut self, context: &Context<'_>) -> Poll<T> {
-        if !self.channel_waker.as_ref().is_some_and(|waker| waker.will_wake(context.waker())) {
+        if !self
+            .channel_waker
+            .as_ref()
+            .is_some_and(|waker| waker.will_wake(context.waker()))
+        {
             self.channel_waker = Some(context.waker().clone());
         }
         Poll::Pending
@@ -200,7 +217,9 @@ impl ChannelState {
 
     /// Queues a subscription for [`ChannelState::next_event`], unless it is queued already or gives no events.
     fn mark_pollable(&mut self, id: SubscriptionId) {
-        let Some(subscription) = self.subscriptions.get_mut(&id) else { return };
+        let Some(subscription) = self.subscriptions.get_mut(&id) else {
+            return;
+        };
         if !subscription.is_pollable && subscription.is_established && !subscription.is_basic_get()
         {
             subscription.is_pollable = true;
@@ -212,7 +231,9 @@ impl ChannelState {
     pub(super) fn stop_subscription(&mut self, id: SubscriptionId) {
         self.has_unflushed = true;
         self.failures.retain(|failure| failure.id != id);
-        let Some(subscription) = self.subscriptions.get_mut(&id) else { return };
+        let Some(subscription) = self.subscriptions.get_mut(&id) else {
+            return;
+        };
         subscription.phase = Phase::Stopped;
         subscription.release_buffered();
         subscription.wake_tasks();
@@ -264,7 +285,9 @@ impl ChannelState {
         flow_control: FlowControl,
         phase: Phase,
     ) {
-        let Some(subscription) = self.subscriptions.get_mut(&id) else { return };
+        let Some(subscription) = self.subscriptions.get_mut(&id) else {
+            return;
+        };
         if subscription.is_stopped() {
             return;
         }
@@ -292,7 +315,10 @@ impl ChannelState {
         id: SubscriptionId,
         now: Duration,
     ) -> Option<Result<Option<(Delivery, i64)>>> {
-        let Some(subscription) = self.subscriptions.get(&id).filter(|state| !state.is_stopped())
+        let Some(subscription) = self
+            .subscriptions
+            .get(&id)
+            .filter(|state| !state.is_stopped())
         else {
             let error = match self.failures.iter().find(|failure| failure.id == id) {
                 Some(failure) => failure.error.clone(),
@@ -322,7 +348,11 @@ impl ChannelState {
         let subscription = self.subscriptions.get_mut(&id)?;
         let entry = subscription.pop_buffered()?;
         let range = entry.range();
-        let BufferedMessage { partition, leader_epoch: epoch, dispatched } = entry;
+        let BufferedMessage {
+            partition,
+            leader_epoch: epoch,
+            dispatched,
+        } = entry;
 
         if let FlowControl::Credit(credit) = &mut subscription.flow_control {
             *credit = credit.saturating_sub(1);
@@ -330,29 +360,46 @@ impl ChannelState {
         if subscription.flow_state == FlowState::Stalled {
             subscription.flow_state = FlowState::Flowing;
         }
-        subscription.partitions[partition].position =
-            Some(StreamPosition { offset: dispatched.offset + 1, epoch: Some(epoch) });
+        subscription.partitions[partition].position = Some(StreamPosition {
+            offset: dispatched.offset + 1,
+            epoch: Some(epoch),
+        });
         self.last_tag += 1;
 
         let is_basic_get = subscription.is_basic_get();
-        let deliveries =
-            DeliveryRun { subscription: id, partition, range, delivered_at: now, is_basic_get };
+        let deliveries = DeliveryRun {
+            subscription: id,
+            partition,
+            range,
+            delivered_at: now,
+            is_basic_get,
+        };
         if subscription.options.is_browser {
             // A browser gets a copy, and has nothing to settle.
         } else if subscription.options.no_ack {
             // A no-ack delivery is settled once the socket has it.
             subscription.unsent_count += 1;
-            self.unsent.push_back(UnsentDelivery { deliveries, end_position: NOT_WRITTEN_YET });
+            self.unsent.push_back(UnsentDelivery {
+                deliveries,
+                end_position: NOT_WRITTEN_YET,
+            });
         } else {
             subscription.unsettled_count += 1;
             subscription.partitions[partition].unsettled_count += 1;
             self.unsettled.push(self.last_tag, deliveries);
         }
 
-        let count = |event| self.traffic.count_for_queue(subscription.queue.as_deref(), event, 1);
+        let count = |event| {
+            self.traffic
+                .count_for_queue(subscription.queue.as_deref(), event, 1)
+        };
         if !is_basic_get {
             let needs_ack = subscription.needs_acks();
-            count(if needs_ack { Counted::Delivered } else { Counted::DeliveredWithoutAck });
+            count(if needs_ack {
+                Counted::Delivered
+            } else {
+                Counted::DeliveredWithoutAck
+            });
         }
         if dispatched.failed_deliveries > 0 || dispatched.is_from_earlier_leader {
             count(Counted::Redelivered);
@@ -360,7 +407,13 @@ impl ChannelState {
 
         let queue = subscription.queue.clone();
         let topic_partition = subscription.topic.clone().zip(partition.try_into().ok());
-        Some(Delivery { subscription: id, tag: self.last_tag, queue, dispatched, topic_partition })
+        Some(Delivery {
+            subscription: id,
+            tag: self.last_tag,
+            queue,
+            dispatched,
+            topic_partition,
+        })
     }
 
     /// Returns the next event for the client: a delivery, a completed drain, or the end of a subscription. Failures come first, and then the subscriptions are served round robin.
@@ -372,7 +425,9 @@ impl ChannelState {
         let is_prefetch_full = self.is_prefetch_full();
         for _ in 0..self.pollable.len() {
             let id = self.pollable.pop_front()?;
-            let Some(subscription) = self.subscriptions.get_mut(&id) else { continue };
+            let Some(subscription) = self.subscriptions.get_mut(&id) else {
+                continue;
+            };
 
             let has_delivery = !subscription.buffer.is_empty()
                 && subscription.may_deliver()
@@ -407,7 +462,10 @@ impl ChannelState {
             subscription.is_pollable = false;
             if matches!(
                 subscription.role,
-                SubscriptionKind::DirectReplies { has_lost_replies: true, .. }
+                SubscriptionKind::DirectReplies {
+                    has_lost_replies: true,
+                    ..
+                }
             ) {
                 self.stop_subscription(id);
                 let error = Kind::Busy.error("the consumer has missed direct replies");
@@ -435,7 +493,9 @@ impl ChannelState {
     fn resume_paused(&mut self) {
         let is_prefetch_full = self.is_prefetch_full();
         self.paused.retain(|id| {
-            let Some(subscription) = self.subscriptions.get_mut(id) else { return false };
+            let Some(subscription) = self.subscriptions.get_mut(id) else {
+                return false;
+            };
             if subscription.is_stopped() {
                 return false;
             }
@@ -501,21 +561,28 @@ impl ChannelState {
             .values()
             .take_while(|deliveries| deliveries.delivered_at + shortest <= now);
         candidates.find_map(|deliveries| {
-            let timeout = self.subscriptions.get(&deliveries.subscription)?.ack_timeout(default);
+            let timeout = self
+                .subscriptions
+                .get(&deliveries.subscription)?
+                .ack_timeout(default);
             (deliveries.delivered_at + timeout <= now).then_some(timeout)
         })
     }
 
     /// The tags of a subscription's unsettled deliveries.
     pub(super) fn unsettled_tags(&self, id: SubscriptionId) -> Vec<u64> {
-        let matching =
-            self.unsettled.iter().filter(|(_, deliveries)| deliveries.subscription == id);
+        let matching = self
+            .unsettled
+            .iter()
+            .filter(|(_, deliveries)| deliveries.subscription == id);
         matching.flat_map(|(tags, _)| tags).collect()
     }
 
     /// The subscription of an unsettled delivery.
     pub(super) fn subscription_of(&self, tag: u64) -> Option<SubscriptionId> {
-        self.unsettled.get(tag).map(|deliveries| deliveries.subscription)
+        self.unsettled
+            .get(tag)
+            .map(|deliveries| deliveries.subscription)
     }
 
     /// Settles the deliveries with these tags, of the subscription `only_subscription` or of all. The next updates tell the dispatchers.
@@ -535,23 +602,35 @@ impl ChannelState {
         };
         for deliveries in self.unsettled.extract(tags, is_selected) {
             let count = deliveries.len();
-            let DeliveryRun { subscription: id, partition, range, .. } = deliveries;
+            let DeliveryRun {
+                subscription: id,
+                partition,
+                range,
+                ..
+            } = deliveries;
             // The subscription has lost its dispatcher for good, so the message will come again.
             if outcome.is_final() && self.disconnected.contains(&id) {
                 self.lost_settlements += 1;
             }
 
             // The queue may be gone.
-            let Some(subscription) = self.subscriptions.get_mut(&id) else { continue };
+            let Some(subscription) = self.subscriptions.get_mut(&id) else {
+                continue;
+            };
             subscription.unsettled_count -= count;
             subscription.partitions[partition].unsettled_count -= count;
             if outcome == Outcome::Accept {
                 let queue = subscription.queue.as_deref();
-                self.traffic.count_for_queue(queue, Counted::Acknowledged, count.into());
+                self.traffic
+                    .count_for_queue(queue, Counted::Acknowledged, count.into());
             }
 
             // In a stream queue, every outcome only frees prefetch for the next message.
-            let outcome = if subscription.reads_stream() { Outcome::Accept } else { outcome };
+            let outcome = if subscription.reads_stream() {
+                Outcome::Accept
+            } else {
+                outcome
+            };
             subscription.partitions[partition].queue_settlement(range, outcome);
             subscription.wake_tasks();
 
@@ -600,7 +679,9 @@ impl ChannelState {
 
     /// Whether the dispatchers have confirmed all settlements and cancellations.
     pub(super) fn is_flushed(&self) -> bool {
-        self.subscriptions.values().all(SubscriptionState::is_flushed)
+        self.subscriptions
+            .values()
+            .all(SubscriptionState::is_flushed)
     }
 }
 

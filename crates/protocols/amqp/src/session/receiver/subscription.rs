@@ -148,9 +148,12 @@ impl BufferedMessage {
 impl PartitionState {
     /// Queues a settlement for the next update. Consecutive messages with one outcome share an entry.
     pub(super) fn queue_settlement(&mut self, range: DeliveredRange, outcome: Outcome) {
-        let is_merged = self.settlements.last_mut().is_some_and(|(last_range, last_outcome)| {
-            *last_outcome == outcome && last_range.try_extend(&range)
-        });
+        let is_merged = self
+            .settlements
+            .last_mut()
+            .is_some_and(|(last_range, last_outcome)| {
+                *last_outcome == outcome && last_range.try_extend(&range)
+            });
         if !is_merged {
             self.settlements.push((range, outcome));
         }
@@ -159,19 +162,29 @@ impl PartitionState {
 
     /// Whether all deliveries before a drain or a cancellation have come.
     fn has_received_all(&self) -> bool {
-        !self.needs_drain && self.final_count.is_some_and(|count| self.received_count >= count)
+        !self.needs_drain
+            && self
+                .final_count
+                .is_some_and(|count| self.received_count >= count)
     }
 
     /// Whether a request to make the settlements durable is unsent, or has no response yet.
     pub(super) fn awaits_sync(&self) -> bool {
-        self.needs_sync || self.in_flight_update.as_ref().is_some_and(|update| update.needs_sync)
+        self.needs_sync
+            || self
+                .in_flight_update
+                .as_ref()
+                .is_some_and(|update| update.needs_sync)
     }
 
     /// The settlements that the dispatcher has not confirmed, the oldest first.
     pub(super) fn unconfirmed_settlements(
         &self,
     ) -> impl Iterator<Item = &(DeliveredRange, Outcome)> {
-        self.in_flight_update.iter().flat_map(|update| &update.settlements).chain(&self.settlements)
+        self.in_flight_update
+            .iter()
+            .flat_map(|update| &update.settlements)
+            .chain(&self.settlements)
     }
 
     fn is_flushed(&self) -> bool {
@@ -206,21 +219,33 @@ impl SubscriptionState {
     /// Creates a subscription to the RabbitMQ direct replies that are addressed to `token`.
     pub(super) fn for_replies(token: u128, queue_manager: Arc<QueueManager>) -> Self {
         // Nobody settles a direct reply, just as nobody settles a browser's copy.
-        let options = SubscriptionOptions { is_browser: true, ..SubscriptionOptions::default() };
+        let options = SubscriptionOptions {
+            is_browser: true,
+            ..SubscriptionOptions::default()
+        };
         let mut subscription = SubscriptionState::new(None, options, FlowControl::Prefetch(0));
-        subscription.role =
-            SubscriptionKind::DirectReplies { token, queue_manager, has_lost_replies: false };
+        subscription.role = SubscriptionKind::DirectReplies {
+            token,
+            queue_manager,
+            has_lost_replies: false,
+        };
         subscription.is_established = true;
         subscription.partitions = vec![PartitionState::default()];
         subscription
     }
 
     pub(super) fn prefetch(&self) -> Option<u32> {
-        if let FlowControl::Prefetch(max) = self.flow_control { Some(max) } else { None }
+        if let FlowControl::Prefetch(max) = self.flow_control {
+            Some(max)
+        } else {
+            None
+        }
     }
 
     pub(super) fn reads_stream(&self) -> bool {
-        self.queue.as_ref().is_some_and(|queue| queue.arguments.is_stream())
+        self.queue
+            .as_ref()
+            .is_some_and(|queue| queue.arguments.is_stream())
     }
 
     pub(super) fn is_basic_get(&self) -> bool {
@@ -243,7 +268,10 @@ impl SubscriptionState {
     /// Whether the dispatchers must say when they have sent their last message.
     pub(super) fn needs_drain(&self) -> bool {
         self.phase == Phase::Draining
-            || matches!(self.flow_state, FlowState::Paused | FlowState::OwnsSharedPrefetch)
+            || matches!(
+                self.flow_state,
+                FlowState::Paused | FlowState::OwnsSharedPrefetch
+            )
     }
 
     /// Whether the subscription is stopped and has no open delivery, so that its consumers can leave their dispatchers.
@@ -278,8 +306,10 @@ impl SubscriptionState {
 
     /// How long the client may hold a delivery. `default` applies if the queue sets no timeout.
     pub(super) fn ack_timeout(&self, default: Duration) -> Duration {
-        let queue_timeout_ms =
-            self.queue.as_ref().and_then(|queue| queue.arguments.consumer_timeout_ms);
+        let queue_timeout_ms = self
+            .queue
+            .as_ref()
+            .and_then(|queue| queue.arguments.consumer_timeout_ms);
         queue_timeout_ms.map_or(default, |ms| Duration::from_millis(ms.unsigned_abs()))
     }
 
@@ -294,7 +324,9 @@ impl SubscriptionState {
 
     /// Registers the task of a partition for the next [`SubscriptionState::wake_tasks`].
     pub(super) fn register_waker<T>(&mut self, partition: usize, context: &Context<'_>) -> Poll<T> {
-        self.partitions[partition].task_waker.get_or_insert_with(|| context.waker().clone());
+        self.partitions[partition]
+            .task_waker
+            .get_or_insert_with(|| context.waker().clone());
         Poll::Pending
     }
 
@@ -404,7 +436,12 @@ impl SubscriptionState {
 
 impl Drop for SubscriptionState {
     fn drop(&mut self) {
-        if let SubscriptionKind::DirectReplies { token, queue_manager, .. } = &self.role {
+        if let SubscriptionKind::DirectReplies {
+            token,
+            queue_manager,
+            ..
+        } = &self.role
+        {
             queue_manager.reply_consumers.lock().remove(token);
         }
     }

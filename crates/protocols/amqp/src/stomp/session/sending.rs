@@ -81,7 +81,9 @@ impl Session {
             self.declare_queue_if_needed(&name, frame).await?;
         }
 
-        let Some(destination) = self.missing_reply_queue(frame) else { return Ok(()) };
+        let Some(destination) = self.missing_reply_queue(frame) else {
+            return Ok(());
+        };
         let queue = self
             .connection
             .declare_queue(NewQueue {
@@ -99,10 +101,16 @@ impl Session {
         };
         let subscription = self
             .receiver
-            .subscribe(&queue.declaration.name.local, options, FlowControl::Prefetch(0))
+            .subscribe(
+                &queue.declaration.name.local,
+                options,
+                FlowControl::Prefetch(0),
+            )
             .await?;
-        self.subscribers.insert(subscription, Subscriber::for_replies(destination));
-        self.reply_queues.insert(destination.to_owned(), queue.declaration.name.local.clone());
+        self.subscribers
+            .insert(subscription, Subscriber::for_replies(destination));
+        self.reply_queues
+            .insert(destination.to_owned(), queue.declaration.name.local.clone());
         Ok(())
     }
 
@@ -112,23 +120,34 @@ impl Session {
         frame: &'a Frame<'_>,
         destination: &'a Destination,
     ) -> Result<Message<'a>, Error> {
-        let reply_queue =
-            frame.header("reply-to").and_then(|reply_to| self.reply_queues.get(reply_to));
+        let reply_queue = frame
+            .header("reply-to")
+            .and_then(|reply_to| self.reply_queues.get(reply_to));
         let (exchange, key) = destination.route();
         let properties = properties_of(frame, reply_queue.map(|queue| &**queue))?.into();
-        Ok(Message { exchange, key, properties, body: frame.body, ..Message::default() })
+        Ok(Message {
+            exchange,
+            key,
+            properties,
+            body: frame.body,
+            ..Message::default()
+        })
     }
 
     pub(super) fn publish(&mut self, frame: &Frame<'_>) -> Result<(), Error> {
         let destination = parse_destination(frame)?;
-        self.publisher.publish(&self.build_message(frame, &destination)?)?;
+        self.publisher
+            .publish(&self.build_message(frame, &destination)?)?;
         Ok(())
     }
 
     /// Stores the sent messages, and sends each receipt once the messages before it are stored. Ready once all are stored. A rejected message fails the session, with the receipt id of its frame.
     pub(super) fn poll_stored(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Error>> {
-        while let Poll::Ready(PublishProgress { last_sequence, rejected, error: cause }) =
-            self.publisher.poll(context)
+        while let Poll::Ready(PublishProgress {
+            last_sequence,
+            rejected,
+            error: cause,
+        }) = self.publisher.poll(context)
         {
             let first_rejected = rejected.first().copied();
             let is_due = |receipt: &mut PendingReceipt| {
@@ -151,7 +170,11 @@ impl Session {
             }
         }
         self.publisher_memory.set(self.publisher.pending_bytes());
-        if self.publisher.is_idle() { Poll::Ready(Ok(())) } else { Poll::Pending }
+        if self.publisher.is_idle() {
+            Poll::Ready(Ok(()))
+        } else {
+            Poll::Pending
+        }
     }
 
     /// Waits until all sent messages are stored, or until they have to wait for free disk space.

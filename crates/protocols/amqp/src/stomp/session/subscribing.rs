@@ -18,19 +18,26 @@ use crate::stomp::error::{Error, error, require};
 use crate::stomp::headers::{arguments_of, put_properties};
 
 fn is_durable(frame: &Frame<'_>) -> bool {
-    frame.bool_header("durable").or(frame.bool_header("persistent")) == Some(true)
+    frame
+        .bool_header("durable")
+        .or(frame.bool_header("persistent"))
+        == Some(true)
 }
 
 /// Derives the queue name of a durable subscription. Every connection finds it by the same id and destination.
 fn durable_queue_name(id: &str, exchange: &str, key: &str) -> String {
-    let digest = ScramHash::Sha256
-        .sign(&Secret::new(id), format!("{}:{exchange}{key}", exchange.len()).as_bytes());
+    let digest = ScramHash::Sha256.sign(
+        &Secret::new(id),
+        format!("{}:{exchange}{key}", exchange.len()).as_bytes(),
+    );
     format!("stomp-subscription-{}", hex::encode(&digest.expose()[..16]))
 }
 
 /// Parses the header `x-stream-offset`, which says where a consumer of a stream queue begins. `None` if it is absent.
 fn parse_stream_offset(frame: &Frame<'_>) -> Result<Option<StreamStart>, Error> {
-    let Some(text) = frame.header("x-stream-offset") else { return Ok(None) };
+    let Some(text) = frame.header("x-stream-offset") else {
+        return Ok(None);
+    };
     let start = match text.split_once('=') {
         Some(("offset", offset)) => offset.parse().ok().map(StreamStart::Offset),
         Some(("timestamp", seconds)) => seconds
@@ -53,7 +60,10 @@ impl Session {
         let destination = parse_destination(frame)?;
         let id = frame.header("id");
         let name = id.or(frame.header("destination")).unwrap_or_default();
-        let is_new = self.subscribers.values().all(|subscriber| subscriber.name != name);
+        let is_new = self
+            .subscribers
+            .values()
+            .all(|subscriber| subscriber.name != name);
         require(
             is_new,
             "Duplicated subscription identifier",
@@ -65,7 +75,10 @@ impl Session {
             Some("client") => AckMode::Cumulative,
             Some("client-individual") => AckMode::Individual,
             Some(_) => {
-                return Err(error("Invalid header", "'ack' is auto, client or client-individual."));
+                return Err(error(
+                    "Invalid header",
+                    "'ack' is auto, client or client-individual.",
+                ));
             }
         };
 
@@ -80,9 +93,10 @@ impl Session {
         let flow_control =
             FlowControl::Prefetch(frame.number_header("prefetch-count")?.unwrap_or(0));
         let queue: Arc<str> = match &destination {
-            Destination::Queue(queue) => {
-                self.declare_queue_if_needed(queue, frame).await.map(|()| queue.as_str().into())?
-            }
+            Destination::Queue(queue) => self
+                .declare_queue_if_needed(queue, frame)
+                .await
+                .map(|()| queue.as_str().into())?,
             Destination::ExistingQueue(queue) => queue.as_str().into(),
             Destination::Exchange(..) => {
                 let (exchange, key) = destination.route();
@@ -90,12 +104,20 @@ impl Session {
             }
         };
 
-        let subscription = self.receiver.subscribe(&queue, options, flow_control).await?;
+        let subscription = self
+            .receiver
+            .subscribe(&queue, options, flow_control)
+            .await?;
         let is_to_exchange = matches!(destination, Destination::Exchange(..));
         let durable_queue = (is_durable(frame) && is_to_exchange).then_some(queue);
         self.subscribers.insert(
             subscription,
-            Subscriber { name: name.to_owned(), has_id: id.is_some(), ack_mode, durable_queue },
+            Subscriber {
+                name: name.to_owned(),
+                has_id: id.is_some(),
+                ack_mode,
+                durable_queue,
+            },
         );
         Ok(())
     }
@@ -115,14 +137,20 @@ impl Session {
             "Header 'id' is required for durable subscriptions.",
         )?;
         // Fails before a queue is declared for an exchange that is missing or denied.
-        self.connection.authorized_exchange(exchange, broker::access::Action::Read)?;
+        self.connection
+            .authorized_exchange(exchange, broker::access::Action::Read)?;
 
         let derived_name = if is_durable {
-            frame.header("id").map(|id| durable_queue_name(id, exchange, key))
+            frame
+                .header("id")
+                .map(|id| durable_queue_name(id, exchange, key))
         } else {
             None
         };
-        let name = frame.header("x-queue-name").or(derived_name.as_deref()).unwrap_or_default();
+        let name = frame
+            .header("x-queue-name")
+            .or(derived_name.as_deref())
+            .unwrap_or_default();
         let is_exclusive = name.is_empty() || frame.bool_header("exclusive") == Some(true);
         let is_auto_delete = frame.bool_header("auto-delete").unwrap_or(!is_durable);
         let (queue, _) = self
@@ -159,10 +187,15 @@ impl Session {
             )
         })?;
 
-        let removed =
-            self.subscribers.extract_if(.., |_, subscriber| subscriber.name == name).next();
+        let removed = self
+            .subscribers
+            .extract_if(.., |_, subscriber| subscriber.name == name)
+            .next();
         let (subscription, subscriber) = removed.ok_or_else(|| {
-            error("No subscription found", format_args!("Subscription '{name:.100}' not found."))
+            error(
+                "No subscription found",
+                format_args!("Subscription '{name:.100}' not found."),
+            )
         })?;
         self.reply_queues.remove(name);
         self.receiver.cancel(subscription).await?;
@@ -179,7 +212,9 @@ impl Session {
         if let Some(queue) = subscriber.durable_queue
             && is_durable(frame)
         {
-            self.connection.delete_queue_with(&queue, DeleteConditions::NONE).await?;
+            self.connection
+                .delete_queue_with(&queue, DeleteConditions::NONE)
+                .await?;
         }
         Ok(())
     }
@@ -187,8 +222,11 @@ impl Session {
     /// Translates a STOMP ACK or NACK to a settlement. With `ack:client` it covers all earlier messages of the subscription too. It has no effect on a message that is settled already.
     pub(super) fn parse_settlement(&self, frame: &Frame<'_>) -> Result<Settlement, Error> {
         // STOMP 1.2 has renamed the header. The other name is accepted too.
-        let (id_header, fallback_header) =
-            if self.version == Version::V12 { ("id", "message-id") } else { ("message-id", "id") };
+        let (id_header, fallback_header) = if self.version == Version::V12 {
+            ("id", "message-id")
+        } else {
+            ("message-id", "id")
+        };
         let id = frame.header(id_header).or(frame.header(fallback_header));
         let id = id.ok_or_else(|| {
             error(
@@ -197,11 +235,16 @@ impl Session {
             )
         })?;
 
-        let tag = id.strip_prefix(&self.id_prefix).and_then(|digits| digits.parse().ok());
+        let tag = id
+            .strip_prefix(&self.id_prefix)
+            .and_then(|digits| digits.parse().ok());
         let tag = tag.ok_or_else(|| {
             error(
                 "Invalid header",
-                format_args!("{} must include a valid '{id_header}' header.", frame.command),
+                format_args!(
+                    "{} must include a valid '{id_header}' header.",
+                    frame.command
+                ),
             )
         })?;
 
@@ -248,8 +291,10 @@ impl Session {
     fn send_message(&self, subscriber: &Subscriber, delivery: &Delivery) {
         let message = delivery.message();
         let id = format!("{}{}", self.id_prefix, delivery.tag);
-        let queue =
-            delivery.queue.as_ref().map_or(message.key, |queue| &queue.declaration.name.local);
+        let queue = delivery
+            .queue
+            .as_ref()
+            .map_or(message.key, |queue| &queue.declaration.name.local);
         self.writer.write(|output| {
             let mut frame = Writer::new(output, self.version, "MESSAGE");
             if subscriber.has_id {
@@ -262,7 +307,14 @@ impl Session {
                     &destination::for_delivery(message.exchange, message.key, queue),
                 )
                 .header("message-id", &id);
-            frame.header("redelivered", if delivery.is_redelivered() { "true" } else { "false" });
+            frame.header(
+                "redelivered",
+                if delivery.is_redelivered() {
+                    "true"
+                } else {
+                    "false"
+                },
+            );
             if subscriber.ack_mode != AckMode::Auto && self.version == Version::V12 {
                 frame.header("ack", &id);
             }
@@ -270,7 +322,10 @@ impl Session {
             // For a message of the default exchange, the destination names only the queue. So a different key needs its own header.
             if message.exchange.is_empty()
                 && message.key != queue
-                && message.parsed_properties().header("x-routing-key").is_none()
+                && message
+                    .parsed_properties()
+                    .header("x-routing-key")
+                    .is_none()
             {
                 frame.header("x-routing-key", message.key);
             }

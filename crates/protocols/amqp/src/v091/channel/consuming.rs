@@ -29,7 +29,11 @@ impl Channel {
         response_id: Option<MethodId>,
     ) -> Result<(), Exception> {
         match method {
-            Method::Qos { size, count, is_global } => {
+            Method::Qos {
+                size,
+                count,
+                is_global,
+            } => {
                 ReplyCode::NOT_IMPLEMENTED
                     .ensure(size == 0, format_args!("prefetch_size!=0 ({size})"))?;
                 if is_global {
@@ -40,8 +44,18 @@ impl Channel {
                 self.update_probe();
                 self.respond(response_id, &[]);
             }
-            Method::Consume { queue, tag, no_ack, is_exclusive, arguments } => {
-                let tag = if tag.is_empty() { self.generate_tag() } else { tag.to_owned() };
+            Method::Consume {
+                queue,
+                tag,
+                no_ack,
+                is_exclusive,
+                arguments,
+            } => {
+                let tag = if tag.is_empty() {
+                    self.generate_tag()
+                } else {
+                    tag.to_owned()
+                };
                 ReplyCode::NOT_ALLOWED.ensure(
                     !self.subscriptions_by_tag.contains_key(&*tag),
                     format_args!("attempt to reuse consumer tag '{tag}'"),
@@ -53,8 +67,9 @@ impl Channel {
                     no_ack,
                     ..SubscriptionOptions::default()
                 };
-                let id =
-                    self.subscribe(&self.resolve_queue_name(queue)?, options, arguments).await?;
+                let id = self
+                    .subscribe(&self.resolve_queue_name(queue)?, options, arguments)
+                    .await?;
                 self.respond(response_id, &[Field::ShortString(&tag)]);
                 let tag = Arc::<str>::from(tag);
                 self.subscriptions_by_tag.insert(tag.clone(), id);
@@ -99,19 +114,27 @@ impl Channel {
     /// Handles `basic.recover`: requeues all unsettled messages but those that the open transaction has settled.
     fn recover(&mut self) {
         let mut settled_ranges = match &self.mode {
-            ChannelMode::Transactions(transaction) => {
-                Vec::from_iter(transaction.settlements.iter().map(|settlement| &settlement.tags))
-            }
+            ChannelMode::Transactions(transaction) => Vec::from_iter(
+                transaction
+                    .settlements
+                    .iter()
+                    .map(|settlement| &settlement.tags),
+            ),
             _ => Vec::new(),
         };
         settled_ranges.sort_unstable_by_key(|tags| tags.start());
 
         let mut next_tag = 1;
         for tags in settled_ranges {
-            self.receiver.settle(next_tag..=tags.start().saturating_sub(1), Outcome::Requeue, None);
+            self.receiver.settle(
+                next_tag..=tags.start().saturating_sub(1),
+                Outcome::Requeue,
+                None,
+            );
             next_tag = next_tag.max(tags.end() + 1);
         }
-        self.receiver.settle(next_tag..=u64::MAX, Outcome::Requeue, None);
+        self.receiver
+            .settle(next_tag..=u64::MAX, Outcome::Requeue, None);
     }
 
     /// Sets the prefetch count for new consumers, and for running ones if the client relies on that.
@@ -119,7 +142,8 @@ impl Channel {
         self.prefetch = count;
         if self.setup.qos_applies_to_running_consumers {
             for id in self.tags_by_subscription.keys() {
-                self.receiver.set_flow_control(*id, FlowControl::Prefetch(count.into()));
+                self.receiver
+                    .set_flow_control(*id, FlowControl::Prefetch(count.into()));
             }
         }
     }
@@ -145,11 +169,16 @@ impl Channel {
             ReplyCode::PRECONDITION_FAILED
                 .exception(format_args!("invalid arg 'x-priority' for queue '{queue}'"))
         };
-        let priority =
-            arguments.get("x-priority").map_or(Some(0), Value::as_integer).ok_or_else(invalid)?;
+        let priority = arguments
+            .get("x-priority")
+            .map_or(Some(0), Value::as_integer)
+            .ok_or_else(invalid)?;
         let options = self.with_stream_options(
             queue,
-            SubscriptionOptions { priority, ..options },
+            SubscriptionOptions {
+                priority,
+                ..options
+            },
             arguments,
         )?;
         Ok(self
@@ -162,9 +191,19 @@ impl Channel {
     pub(super) fn handle_settlement(&mut self, method: &Method<'_>) -> Result<(), Exception> {
         let (tag, is_multiple, outcome) = match *method {
             Method::Ack { tag, is_multiple } => (tag, is_multiple, Outcome::Accept),
-            Method::Nack { tag, is_multiple, requeues } => {
-                (tag, is_multiple, if requeues { Outcome::Requeue } else { Outcome::Reject })
-            }
+            Method::Nack {
+                tag,
+                is_multiple,
+                requeues,
+            } => (
+                tag,
+                is_multiple,
+                if requeues {
+                    Outcome::Requeue
+                } else {
+                    Outcome::Reject
+                },
+            ),
             _ => return Ok(()),
         };
 
@@ -177,7 +216,11 @@ impl Channel {
         )?;
 
         let first = if is_multiple { 0 } else { tag };
-        let last = if is_all { self.receiver.last_tag() } else { tag };
+        let last = if is_all {
+            self.receiver.last_tag()
+        } else {
+            tag
+        };
         let tags = first..=last;
         match &mut self.mode {
             ChannelMode::Transactions(transaction) => {
@@ -199,8 +242,10 @@ impl Channel {
         {
             match event {
                 ReceiverEvent::Delivery(delivery) => {
-                    let tag =
-                        self.tags_by_subscription.get(&delivery.subscription).map_or("", |tag| tag);
+                    let tag = self
+                        .tags_by_subscription
+                        .get(&delivery.subscription)
+                        .map_or("", |tag| tag);
                     self.send_delivery(
                         &delivery,
                         BASIC_DELIVER,
@@ -210,7 +255,9 @@ impl Channel {
                 }
                 ReceiverEvent::Ended(id, _) => {
                     self.reply_consumer.take_if(|(consumer, _)| *consumer == id);
-                    let Some(tag) = self.tags_by_subscription.remove(&id) else { continue };
+                    let Some(tag) = self.tags_by_subscription.remove(&id) else {
+                        continue;
+                    };
                     self.subscriptions_by_tag.remove(&tag);
                     if self.setup.supports_cancel_notify {
                         self.send_method(BASIC_CANCEL, &[Field::ShortString(&tag), Field::Byte(1)]);
@@ -243,8 +290,10 @@ impl Channel {
             message_count.unwrap_or(tag),
         ];
 
-        let is_quorum =
-            delivery.queue.as_ref().is_some_and(|queue| queue.arguments.kind == QueueType::Quorum);
+        let is_quorum = delivery
+            .queue
+            .as_ref()
+            .is_some_and(|queue| queue.arguments.kind == QueueType::Quorum);
         let mut properties = Cow::Borrowed(&*message.properties);
         if is_quorum && delivery.failed_deliveries() > 0 {
             properties = with_delivery_count(&message, delivery).into();
@@ -259,7 +308,11 @@ impl Channel {
                 output,
                 self.channel_number,
                 id,
-                if consumer_tag.is_some() { &fields[..5] } else { &fields[1..] },
+                if consumer_tag.is_some() {
+                    &fields[..5]
+                } else {
+                    &fields[1..]
+                },
             );
             put_content(
                 output,
@@ -278,12 +331,25 @@ impl Channel {
 fn with_delivery_count(message: &Message<'_>, delivery: &Delivery) -> Vec<u8> {
     const NAME: &[u8] = b"x-delivery-count";
     let properties = message.parsed_properties();
-    let other_headers = properties.headers.into_iter().flatten().filter(|(name, _)| *name != NAME);
-    let headers: TableBuilder =
-        other_headers.chain([(NAME, Value::long(delivery.failed_deliveries().into()))]).collect();
-    Properties { headers: Some(headers.table()), ..properties }.encode()
+    let other_headers = properties
+        .headers
+        .into_iter()
+        .flatten()
+        .filter(|(name, _)| *name != NAME);
+    let headers: TableBuilder = other_headers
+        .chain([(NAME, Value::long(delivery.failed_deliveries().into()))])
+        .collect();
+    Properties {
+        headers: Some(headers.table()),
+        ..properties
+    }
+    .encode()
 }
 
 fn without_message_id(properties: &[u8]) -> Vec<u8> {
-    Properties { message_id: None, ..Properties::parse(properties).unwrap_or_default() }.encode()
+    Properties {
+        message_id: None,
+        ..Properties::parse(properties).unwrap_or_default()
+    }
+    .encode()
 }

@@ -23,7 +23,11 @@ fn without_line_breaks(name: &str, exists: impl FnOnce() -> bool) -> Cow<'_, str
 }
 
 fn binding_change(is_bind: bool) -> BindingChange {
-    if is_bind { BindingChange::Bind } else { BindingChange::Unbind }
+    if is_bind {
+        BindingChange::Bind
+    } else {
+        BindingChange::Unbind
+    }
 }
 
 impl Channel {
@@ -53,25 +57,42 @@ impl Channel {
     ) -> Result<(), Exception> {
         let connection = &self.setup.connection;
         let message_count = match method {
-            Method::DeclareExchange { exchange, is_passive: true } => {
+            Method::DeclareExchange {
+                exchange,
+                is_passive: true,
+            } => {
                 let name = self.normalize_exchange_name(exchange.name);
-                connection.authorized_exchange(&name, Action::Describe).map(|_| None)?
+                connection
+                    .authorized_exchange(&name, Action::Describe)
+                    .map(|_| None)?
             }
             Method::DeclareExchange { exchange, .. } => {
                 let name = self.normalize_exchange_name(exchange.name);
                 connection
-                    .declare_exchange(NewExchange { name: &name, ..exchange })
+                    .declare_exchange(NewExchange {
+                        name: &name,
+                        ..exchange
+                    })
                     .await
                     .map(|_| None)?
             }
             Method::DeleteExchange { name, if_unused } => connection
                 .delete_exchange(
                     &self.normalize_exchange_name(name),
-                    DeleteConditions { if_unused, ..DeleteConditions::NONE },
+                    DeleteConditions {
+                        if_unused,
+                        ..DeleteConditions::NONE
+                    },
                 )
                 .await
                 .map(|()| None)?,
-            Method::BindExchange { target, source, key, arguments, is_bind } => {
+            Method::BindExchange {
+                target,
+                source,
+                key,
+                arguments,
+                is_bind,
+            } => {
                 let source = self.normalize_exchange_name(source);
                 let target = Target::Exchange(self.normalize_exchange_name(target).into());
                 connection
@@ -79,11 +100,21 @@ impl Channel {
                     .await
                     .map(|_| None)?
             }
-            Method::BindQueue { queue, source, key, arguments, is_bind } => {
+            Method::BindQueue {
+                queue,
+                source,
+                key,
+                arguments,
+                is_bind,
+            } => {
                 let name = self.resolve_queue_name(&self.normalize_queue_name(queue))?;
                 let source = self.normalize_exchange_name(source);
                 // If both are empty, the standard uses the last declared queue, with its name as the key.
-                let key = if queue.is_empty() && key.is_empty() { &name } else { key };
+                let key = if queue.is_empty() && key.is_empty() {
+                    &name
+                } else {
+                    key
+                };
                 connection
                     .set_binding(
                         &source,
@@ -98,7 +129,14 @@ impl Channel {
             Method::DeclareQueue { queue, is_passive } => {
                 let name = self.normalize_queue_name(queue.name);
                 return self
-                    .declare_queue(NewQueue { name: &name, ..queue }, is_passive, response_id)
+                    .declare_queue(
+                        NewQueue {
+                            name: &name,
+                            ..queue
+                        },
+                        is_passive,
+                        response_id,
+                    )
                     .await;
             }
             Method::Purge { queue } => {
@@ -106,7 +144,11 @@ impl Channel {
                 self.reject_for_stream_queue(&name, "queue.purge")?;
                 Some(connection.purge_queue(&name).await?)
             }
-            Method::DeleteQueue { queue, if_unused, if_empty } => {
+            Method::DeleteQueue {
+                queue,
+                if_unused,
+                if_empty,
+            } => {
                 let name = self.resolve_queue_name(&self.normalize_queue_name(queue))?;
                 Some(connection.delete_queue(&name, if_unused, if_empty).await?)
             }
@@ -131,7 +173,11 @@ impl Channel {
         {
             self.respond(
                 response_id,
-                &[Field::ShortString(new_queue.name), Field::count(0), Field::count(1)],
+                &[
+                    Field::ShortString(new_queue.name),
+                    Field::count(0),
+                    Field::count(1),
+                ],
             );
             return Ok(());
         }

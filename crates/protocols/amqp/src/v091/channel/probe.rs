@@ -21,8 +21,12 @@ pub(super) struct ChannelSettings {
 
 impl ChannelProbe for ChannelStatsProbe {
     fn view(&self) -> ChannelView {
-        let ChannelSettings { channel_number, prefetch, has_confirms, is_transactional } =
-            *self.settings.lock();
+        let ChannelSettings {
+            channel_number,
+            prefetch,
+            has_confirms,
+            is_transactional,
+        } = *self.settings.lock();
         ChannelView {
             channel_number,
             prefetch,

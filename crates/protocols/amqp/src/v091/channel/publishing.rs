@@ -55,8 +55,15 @@ impl Channel {
         &self,
         [method, properties, body]: &'a [Bytes; 3],
     ) -> Result<(Message<'a>, bool), Exception> {
-        let (Method::Publish { exchange, key, is_mandatory, is_immediate }, _) =
-            codec::decode_method(BASIC_PUBLISH, method)?
+        let (
+            Method::Publish {
+                exchange,
+                key,
+                is_mandatory,
+                is_immediate,
+            },
+            _,
+        ) = codec::decode_method(BASIC_PUBLISH, method)?
         else {
             return Err(ReplyCode::COMMAND_INVALID.exception("expected 'basic.publish'"));
         };
@@ -72,8 +79,10 @@ impl Channel {
 
         if fields::Reader(properties).u16()? & REPLY_TO_OR_USER_ID_FLAGS != 0 {
             let parsed = Properties::parse(properties)?;
-            if let Some((claimed, user)) =
-                parsed.user_id.map(String::from_utf8_lossy).zip(self.setup.claimed_user.as_deref())
+            if let Some((claimed, user)) = parsed
+                .user_id
+                .map(String::from_utf8_lossy)
+                .zip(self.setup.claimed_user.as_deref())
             {
                 ReplyCode::PRECONDITION_FAILED.ensure(
                     claimed == user,
@@ -86,8 +95,12 @@ impl Channel {
                 let (_, address) = self.reply_consumer.as_ref().ok_or_else(|| {
                     ReplyCode::PRECONDITION_FAILED.exception("fast reply consumer does not exist")
                 })?;
-                message.properties =
-                    Properties { reply_to: Some(address.as_bytes()), ..parsed }.encode().into();
+                message.properties = Properties {
+                    reply_to: Some(address.as_bytes()),
+                    ..parsed
+                }
+                .encode()
+                .into();
             }
         }
         Ok((message, is_mandatory))
@@ -95,7 +108,10 @@ impl Channel {
 
     /// Sends `basic.return` for a mandatory message that no queue gets.
     fn send_return(&self, message: &Message<'_>) {
-        self.setup.connection.traffic().count(MessageEvent::Returned, 1);
+        self.setup
+            .connection
+            .traffic()
+            .count(MessageEvent::Returned, 1);
         self.setup.writer.write(|output| {
             put_method(
                 output,
@@ -126,7 +142,11 @@ impl Channel {
             self.send_confirms(progress)?;
         }
         self.publisher_memory.set(self.publisher.pending_bytes());
-        if self.publisher.is_idle() { Poll::Ready(Ok(())) } else { Poll::Pending }
+        if self.publisher.is_idle() {
+            Poll::Ready(Ok(()))
+        } else {
+            Poll::Pending
+        }
     }
 
     /// Waits until all published messages are stored, or until they have to wait for free disk space.
@@ -145,15 +165,24 @@ impl Channel {
     /// Confirms stored messages with `basic.ack`, and rejected ones with `basic.nack`. The client's tags count from when it has turned confirms on.
     /// Without confirms, an error ends the channel or the connection.
     fn send_confirms(&mut self, progress: PublishProgress) -> Result<(), Exception> {
-        let PublishProgress { last_sequence, rejected, error } = progress;
+        let PublishProgress {
+            last_sequence,
+            rejected,
+            error,
+        } = progress;
         let (base_sequence, confirmed_sequence) = match &mut self.mode {
-            ChannelMode::Confirms { base_sequence, confirmed_sequence } => {
-                (*base_sequence, std::mem::replace(confirmed_sequence, last_sequence))
-            }
+            ChannelMode::Confirms {
+                base_sequence,
+                confirmed_sequence,
+            } => (
+                *base_sequence,
+                std::mem::replace(confirmed_sequence, last_sequence),
+            ),
             // The client must not believe that all is well.
             _ => {
-                return error
-                    .map_or(Ok(()), |error| Err(Exception::from(error).caused_by(BASIC_PUBLISH)));
+                return error.map_or(Ok(()), |error| {
+                    Err(Exception::from(error).caused_by(BASIC_PUBLISH))
+                });
             }
         };
 
@@ -236,7 +265,12 @@ impl Channel {
         let ChannelMode::Transactions(transaction) = self.begin_transaction() else {
             return Ok(());
         };
-        let Transaction { messages, settlements, memory, .. } = *transaction;
+        let Transaction {
+            messages,
+            settlements,
+            memory,
+            ..
+        } = *transaction;
         let mut commit = TransactionCommit::new(&self.publisher, memory);
         let mut returns = Vec::new();
         for frames in messages {

@@ -19,9 +19,9 @@ fn parse_stream_offset(
     let start = match arguments.get(OFFSET_ARGUMENT) {
         None => return Ok(None),
         Some(Value::Integer(offset, _)) => Some(StreamStart::Offset(offset)),
-        Some(Value::Time(seconds)) => {
-            Some(StreamStart::Time(seconds.saturating_mul(1_000).try_into().unwrap_or(i64::MAX)))
-        }
+        Some(Value::Time(seconds)) => Some(StreamStart::Time(
+            seconds.saturating_mul(1_000).try_into().unwrap_or(i64::MAX),
+        )),
         Some(other) => other.as_text().and_then(StreamStart::parse),
     };
     ReplyCode::PRECONDITION_FAILED.ensure(
@@ -37,7 +37,10 @@ fn parse_stream_filter(arguments: Table<'_>) -> Option<StreamFilter> {
     let texts = filter.items().chain([filter]).filter_map(Value::as_text);
     let values = Vec::from_iter(texts.map(str::to_owned));
     let matches_unfiltered = arguments.get("x-stream-match-unfiltered") == Some(Value::Bool(true));
-    (!values.is_empty()).then_some(StreamFilter { values, matches_unfiltered })
+    (!values.is_empty()).then_some(StreamFilter {
+        values,
+        matches_unfiltered,
+    })
 }
 
 impl Channel {
@@ -69,7 +72,10 @@ impl Channel {
         let name = &queue.declaration.name;
         let start = parse_stream_offset(arguments, name)?;
         if !queue.arguments.is_stream() {
-            return Ok(SubscriptionOptions { stream_start: start, ..options });
+            return Ok(SubscriptionOptions {
+                stream_start: start,
+                ..options
+            });
         }
 
         ReplyCode::PRECONDITION_FAILED.ensure(

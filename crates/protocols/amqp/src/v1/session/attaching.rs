@@ -39,16 +39,18 @@ pub(super) fn source_filter<'a, 'b>(source: &'b Value<'a>, code: u64) -> Option<
 
 /// Parses RabbitMQ's filter that says where a consumer of a stream queue begins. `None` if the source has none.
 fn parse_stream_offset(source: &Value<'_>) -> Result<Option<StreamStart>, AmqpError> {
-    let start =
-        match source.field(terminus::SOURCE_FILTERS).get(STREAM_OFFSET_FILTER).without_descriptor()
-        {
-            Value::Null => return Ok(None),
-            Value::Time(ms) => Some(StreamStart::Time(*ms)),
-            other => other
-                .number()
-                .map(StreamStart::Offset)
-                .or_else(|| StreamStart::parse(other.text()?)),
-        };
+    let start = match source
+        .field(terminus::SOURCE_FILTERS)
+        .get(STREAM_OFFSET_FILTER)
+        .without_descriptor()
+    {
+        Value::Null => return Ok(None),
+        Value::Time(ms) => Some(StreamStart::Time(*ms)),
+        other => other
+            .number()
+            .map(StreamStart::Offset)
+            .or_else(|| StreamStart::parse(other.text()?)),
+    };
     start.map(Some).ok_or_else(|| {
         amqp_error(
             INVALID_FIELD,
@@ -70,10 +72,13 @@ fn echo_terminus<'a>(code: u64, terminus: &Value<'a>, address: Option<&'a str>) 
     fields[terminus::DYNAMIC_NODE_PROPERTIES] = Value::Null;
 
     if code == SOURCE {
-        let applied = terminus.field(terminus::SOURCE_FILTERS).entries().filter(|[key, value]| {
-            key.text() == Some(STREAM_OFFSET_FILTER)
-                || matches!(value.descriptor_code(), Some(NO_LOCAL | SELECTOR))
-        });
+        let applied = terminus
+            .field(terminus::SOURCE_FILTERS)
+            .entries()
+            .filter(|[key, value]| {
+                key.text() == Some(STREAM_OFFSET_FILTER)
+                    || matches!(value.descriptor_code(), Some(NO_LOCAL | SELECTOR))
+            });
         fields[terminus::SOURCE_FILTERS] = Some(Vec::from_iter(applied.flatten().cloned()))
             .filter(|entries| !entries.is_empty())
             .map_or(Value::Null, Value::Map);
@@ -108,13 +113,19 @@ impl Session {
             Err(cause) => (None, Some(cause.propagate_if_fatal()?)),
         };
         // A client that looks a durable subscription up sends no source, and gets this one: fully durable, and never expiring.
-        let durable_source =
-            Value::composite(SOURCE, [Value::Null, Value::uint(2), Value::Symbol("never")]);
+        let durable_source = Value::composite(
+            SOURCE,
+            [Value::Null, Value::uint(2), Value::Symbol("never")],
+        );
         let broker_terminus = match (client_receives, &rejection) {
             (_, Some(_)) => Value::Null,
             (true, None) => echo_terminus(
                 SOURCE,
-                if *source == Value::Null { &durable_source } else { source },
+                if *source == Value::Null {
+                    &durable_source
+                } else {
+                    source
+                },
                 address.as_deref(),
             ),
             (false, None) if target.descriptor_code() == Some(COORDINATOR) => {
@@ -144,8 +155,14 @@ impl Session {
             )
         };
 
-        let bytes_max =
-            self.setup.connection.agent().gateway().config().amqp.message_bytes_max as u64;
+        let bytes_max = self
+            .setup
+            .connection
+            .agent()
+            .gateway()
+            .config()
+            .amqp
+            .message_bytes_max as u64;
         let (initial_delivery_count, bytes_max) = if client_receives {
             (Value::uint(0), Value::Null)
         } else {
@@ -190,12 +207,15 @@ impl Session {
                 );
             }
             (LinkRole::Outgoing { subscription, .. }, None) => {
-                self.handles_by_subscription.extend(subscription.zip(Some(handle)));
+                self.handles_by_subscription
+                    .extend(subscription.zip(Some(handle)));
             }
             (LinkRole::ManagementResponses, None) => {}
             _ => {
-                link.delivery_count =
-                    frame.field(attach::INITIAL_DELIVERY_COUNT).number().unwrap_or(0);
+                link.delivery_count = frame
+                    .field(attach::INITIAL_DELIVERY_COUNT)
+                    .number()
+                    .unwrap_or(0);
                 link.credit = LINK_CREDIT;
             }
         }
@@ -224,9 +244,19 @@ impl Session {
         }
 
         let (queue, _) = connection
-            .declare_queue(NewQueue { is_exclusive: true, ..NewQueue::default() })
+            .declare_queue(NewQueue {
+                is_exclusive: true,
+                ..NewQueue::default()
+            })
             .await?;
-        Ok(Some(link.temporary_queue.insert(queue).declaration.name.local.to_string()))
+        Ok(Some(
+            link.temporary_queue
+                .insert(queue)
+                .declaration
+                .name
+                .local
+                .to_string(),
+        ))
     }
 
     /// Declares the durable queue for a bare JMS name, unless it exists. A temporary queue (`amq.…`) that is gone stays gone.
@@ -234,7 +264,11 @@ impl Session {
         let connection = &self.setup.connection;
         if !connection.has_queue(name) && !name.starts_with("amq.") {
             connection
-                .declare_queue(NewQueue { name, is_durable: true, ..NewQueue::default() })
+                .declare_queue(NewQueue {
+                    name,
+                    is_durable: true,
+                    ..NewQueue::default()
+                })
                 .await?;
         }
         Ok(())
@@ -262,10 +296,13 @@ impl Session {
         let address_text = if is_coordinator {
             None
         } else {
-            self.resolve_terminus_address(target, is_topic, link).await?
+            self.resolve_terminus_address(target, is_topic, link)
+                .await?
         };
-        let address =
-            address_text.as_deref().map(|address| Address::parse(address, is_topic)).transpose()?;
+        let address = address_text
+            .as_deref()
+            .map(|address| Address::parse(address, is_topic))
+            .transpose()?;
         if let Some(Address::BareQueue(name)) = &address {
             self.declare_on_demand(name).await?;
         }
@@ -284,8 +321,11 @@ impl Session {
         }
 
         let service = is_coordinator.then_some(BrokerEndpoint::Coordinator);
-        link.role =
-            LinkRole::Incoming { address: address.map(Arc::new), service, partial_message: None };
+        link.role = LinkRole::Incoming {
+            address: address.map(Arc::new),
+            service,
+            partial_message: None,
+        };
         Ok(address_text)
     }
 
@@ -300,7 +340,10 @@ impl Session {
         // Without a source, a JMS client looks up a durable subscription in order to delete it.
         if *source == Value::Null {
             let topic = self.find_durable_subscription(frame, link)?;
-            link.role = LinkRole::Outgoing { subscription: None, is_settled };
+            link.role = LinkRole::Outgoing {
+                subscription: None,
+                is_settled,
+            };
             return Ok(Some(topic));
         }
 
@@ -314,16 +357,26 @@ impl Session {
             .resolve_terminus_address(source, is_topic, link)
             .await?
             .ok_or_else(|| amqp_error(INVALID_FIELD, "the source has no address"))?;
-        let is_browser = source.field(terminus::SOURCE_DISTRIBUTION_MODE).contains_symbol("copy");
+        let is_browser = source
+            .field(terminus::SOURCE_DISTRIBUTION_MODE)
+            .contains_symbol("copy");
         let mut options = SubscriptionOptions {
-            tag: frame.field(attach::NAME).text().unwrap_or_default().chars().take(255).collect(),
+            tag: frame
+                .field(attach::NAME)
+                .text()
+                .unwrap_or_default()
+                .chars()
+                .take(255)
+                .collect(),
             priority: frame
                 .field(attach::PROPERTIES)
                 .get("rabbitmq:priority")
                 .number()
                 .or(frame.field(attach::PROPERTIES).get("priority").number())
                 .unwrap_or(0),
-            selector: source_filter(source, SELECTOR).and_then(Value::text).map(str::to_owned),
+            selector: source_filter(source, SELECTOR)
+                .and_then(Value::text)
+                .map(str::to_owned),
             no_ack: is_settled,
             ..SubscriptionOptions::default()
         };
@@ -331,9 +384,10 @@ impl Session {
         let (queue, is_exchange_subscription): (Arc<str>, _) =
             match Address::parse(&address_text, is_topic)? {
                 Address::Queue(name) => (name.into(), false),
-                Address::BareQueue(name) => {
-                    self.declare_on_demand(&name).await.map(|()| (name.into(), false))?
-                }
+                Address::BareQueue(name) => self
+                    .declare_on_demand(&name)
+                    .await
+                    .map(|()| (name.into(), false))?,
                 address => {
                     let (exchange, key) = address.route();
                     (
@@ -353,7 +407,10 @@ impl Session {
             .await
             // The queue of a durable subscription must survive the `detach` of a rejected link.
             .inspect_err(|_| link.durable_queue = None)?;
-        link.role = LinkRole::Outgoing { subscription: Some(subscription), is_settled };
+        link.role = LinkRole::Outgoing {
+            subscription: Some(subscription),
+            is_settled,
+        };
         Ok(Some(address_text))
     }
 
@@ -364,13 +421,21 @@ impl Session {
         self.flush_unless_disk_full().await?;
         let link = std::mem::take(self.link_mut(handle)?);
         self.links.remove(&handle);
-        if let LinkRole::Incoming { partial_message: Some(partial), .. } = &link.role {
+        if let LinkRole::Incoming {
+            partial_message: Some(partial),
+            ..
+        } = &link.role
+        {
             self.mark_rollback_only(
                 partial.transfer.transaction_id,
                 "a message of the transaction is incomplete",
             );
         }
-        if self.outgoing_transfer.take_if(|transfer| transfer.handle == handle).is_some() {
+        if self
+            .outgoing_transfer
+            .take_if(|transfer| transfer.handle == handle)
+            .is_some()
+        {
             self.receiver.release_unwritten_delivery();
         }
 
@@ -380,8 +445,11 @@ impl Session {
             .next()
         {
             // What an open transaction has settled waits for its end.
-            let is_settled_in_transaction =
-                |tag| self.transactions.values().any(|transaction| transaction.has_settled(tag));
+            let is_settled_in_transaction = |tag| {
+                self.transactions
+                    .values()
+                    .any(|transaction| transaction.has_settled(tag))
+            };
             let tags: Vec<_> = self
                 .receiver
                 .unsettled_tags(subscription)
@@ -389,14 +457,18 @@ impl Session {
                 .filter(|tag| !is_settled_in_transaction(*tag))
                 .collect();
             for tag in tags {
-                self.receiver.settle(tag..=tag, self.outcome_at_close(), None);
+                self.receiver
+                    .settle(tag..=tag, self.outcome_at_close(), None);
             }
             self.receiver.cancel(subscription).await?;
         }
 
         if matches!(
             link.role,
-            LinkRole::Incoming { service: Some(BrokerEndpoint::Coordinator), .. }
+            LinkRole::Incoming {
+                service: Some(BrokerEndpoint::Coordinator),
+                ..
+            }
         ) {
             for transaction in std::mem::take(&mut self.transactions).into_values() {
                 self.roll_back(transaction);
@@ -425,7 +497,10 @@ impl Session {
                 [
                     Value::uint(handle),
                     Value::Bool(is_closed),
-                    rejection.as_ref().map(AmqpError::to_value).unwrap_or_default(),
+                    rejection
+                        .as_ref()
+                        .map(AmqpError::to_value)
+                        .unwrap_or_default(),
                 ],
             );
         }

@@ -43,13 +43,20 @@ impl Session {
         let handle = frame.field(flow::HANDLE).number();
         let is_drain = frame.field(flow::DRAIN).is_true();
         if let Some(link) = handle.map(|handle| self.link_mut(handle)).transpose()?
-            && matches!(link.role, LinkRole::Outgoing { .. } | LinkRole::ManagementResponses)
+            && matches!(
+                link.role,
+                LinkRole::Outgoing { .. } | LinkRole::ManagementResponses
+            )
         {
             let delivery_count = frame.field(flow::DELIVERY_COUNT).number().unwrap_or(0);
             let link_credit = frame.field(flow::LINK_CREDIT).number().unwrap_or(0);
             link.credit = remaining_credit(delivery_count, link_credit, link.delivery_count);
             let flow_control = FlowControl::Credit(link.credit);
-            if let LinkRole::Outgoing { subscription: Some(subscription), .. } = link.role {
+            if let LinkRole::Outgoing {
+                subscription: Some(subscription),
+                ..
+            } = link.role
+            {
                 if is_drain {
                     self.receiver.drain(subscription, flow_control);
                 } else {
@@ -98,8 +105,11 @@ impl Session {
         let tags =
             first_tag..=newest_tag.min(first_tag + u64::from(last_id.wrapping_sub(first_id)));
         let is_in_transaction = state.descriptor_code() == Some(TRANSACTIONAL);
-        let outcome_state =
-            if is_in_transaction { state.field(transactional_state::OUTCOME) } else { state };
+        let outcome_state = if is_in_transaction {
+            state.field(transactional_state::OUTCOME)
+        } else {
+            state
+        };
         let outcome = match outcome_state.descriptor_code() {
             Some(ACCEPTED) => Outcome::Accept,
             Some(REJECTED) => Outcome::Reject,
@@ -146,7 +156,9 @@ impl Session {
                 self.send_transfer_frame();
                 continue;
             }
-            let Poll::Ready(event) = self.receiver.poll(context) else { break };
+            let Poll::Ready(event) = self.receiver.poll(context) else {
+                break;
+            };
             match event {
                 ReceiverEvent::Delivery(delivery) => self.start_transfer(&delivery),
                 ReceiverEvent::Drained(subscription) => {
@@ -180,29 +192,47 @@ impl Session {
         let Some(&handle) = self.handles_by_subscription.get(&delivery.subscription) else {
             return;
         };
-        let Some(link) = self.links.get_mut(&handle) else { return };
+        let Some(link) = self.links.get_mut(&handle) else {
+            return;
+        };
         link.delivery_count = link.delivery_count.wrapping_add(1);
         link.credit = link.credit.saturating_sub(1);
 
         let message = delivery.message();
-        let is_settled = matches!(link.role, LinkRole::Outgoing { is_settled: true, .. });
+        let is_settled = matches!(
+            link.role,
+            LinkRole::Outgoing {
+                is_settled: true,
+                ..
+            }
+        );
         let prefix = encode_delivery_prefix(
             &message,
             // A message that an earlier leader may have delivered counts as having failed once.
-            delivery.failed_deliveries().max(delivery.is_redelivered().into()),
+            delivery
+                .failed_deliveries()
+                .max(delivery.is_redelivered().into()),
             delivery.is_first_acquirer(),
         );
         self.outgoing_transfer = Some(OutgoingTransfer {
             handle,
             tag: delivery.tag,
             is_settled,
-            parts: [prefix.into(), delivery.record_bytes().slice_ref(message.body)],
+            parts: [
+                prefix.into(),
+                delivery.record_bytes().slice_ref(message.body),
+            ],
         });
     }
 
     /// Writes the next transfer frame of the message that is being sent, with as much of it as fits in one frame.
     fn send_transfer_frame(&mut self) {
-        let Some(OutgoingTransfer { handle, tag, is_settled, parts }) = &mut self.outgoing_transfer
+        let Some(OutgoingTransfer {
+            handle,
+            tag,
+            is_settled,
+            parts,
+        }) = &mut self.outgoing_transfer
         else {
             return;
         };

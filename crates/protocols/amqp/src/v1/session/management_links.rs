@@ -43,7 +43,10 @@ impl Session {
         let has_memory = self.setup.management_memory.available_permits() >= SECTIONS_BYTES_MAX;
         require(has_memory, LIMIT_EXCEEDED, TOO_MANY_WAITING)?;
         let (method, target) = message.management_request().ok_or_else(|| {
-            amqp_error(INVALID_FIELD, "a request needs the properties subject and to")
+            amqp_error(
+                INVALID_FIELD,
+                "a request needs the properties subject and to",
+            )
         })?;
 
         // A count or a purge includes what the client has settled before.
@@ -51,12 +54,18 @@ impl Session {
         let body = message.body_value().unwrap_or_default();
         let response =
             management::handle_request(&self.setup.connection, method, target, &body).await?;
-        let encoded =
-            message.encode_management_response(response.status, &response.body).into_boxed_slice();
+        let encoded = message
+            .encode_management_response(response.status, &response.body)
+            .into_boxed_slice();
         let bytes = u32::try_from(encoded.len()).unwrap_or(u32::MAX);
-        let memory = self.setup.management_memory.clone().try_acquire_many_owned(bytes);
+        let memory = self
+            .setup
+            .management_memory
+            .clone()
+            .try_acquire_many_owned(bytes);
         let memory = memory.map_err(|_| amqp_error(LIMIT_EXCEEDED, TOO_MANY_WAITING))?;
-        self.management_responses.push_back((encoded.into(), memory));
+        self.management_responses
+            .push_back((encoded.into(), memory));
         Ok(())
     }
 
@@ -81,7 +90,9 @@ impl Session {
         let Some(link) = self.links.get_mut(&handle).filter(|link| link.credit > 0) else {
             return false;
         };
-        let Some((response, _memory)) = self.management_responses.pop_front() else { return false };
+        let Some((response, _memory)) = self.management_responses.pop_front() else {
+            return false;
+        };
         link.delivery_count = link.delivery_count.wrapping_add(1);
         link.credit -= 1;
 

@@ -23,7 +23,9 @@ use crate::v1::types::Value;
 
 /// Decodes the id of a transaction. A malformed one gives zero, which is no transaction's.
 pub(super) fn parse_transaction_id(id: &Value<'_>) -> u64 {
-    id.binary().and_then(|bytes| bytes.try_into().ok()).map_or(0, u64::from_be_bytes)
+    id.binary()
+        .and_then(|bytes| bytes.try_into().ok())
+        .map_or(0, u64::from_be_bytes)
 }
 
 /// Returns the address of a message: that of its link, or else its own `to`.
@@ -35,7 +37,10 @@ pub(super) fn message_address(
         return Ok(address.clone());
     }
     let (to, is_topic) = message.destination().ok_or_else(|| {
-        amqp_error(INVALID_FIELD, "neither the link nor the message has an address")
+        amqp_error(
+            INVALID_FIELD,
+            "neither the link nor the message has an address",
+        )
     })?;
     Address::parse(to, is_topic).map(Arc::new)
 }
@@ -59,7 +64,12 @@ pub(super) fn to_broker_message<'a>(
     let is_topic = matches!(address, Address::Topic(_));
     let now_ms = agent.gateway().env().clock.wall_ms();
     let (exchange, key) = address.route();
-    Ok(message.to_message(exchange, key, is_topic.then(|| &**agent.client_id()), now_ms))
+    Ok(message.to_message(
+        exchange,
+        key,
+        is_topic.then(|| &**agent.client_id()),
+        now_ms,
+    ))
 }
 
 impl Session {
@@ -73,7 +83,9 @@ impl Session {
         let transaction = (frame.field(transfer::STATE).descriptor_code() == Some(TRANSACTIONAL))
             .then(|| {
                 parse_transaction_id(
-                    frame.field(transfer::STATE).field(transactional_state::TRANSACTION_ID),
+                    frame
+                        .field(transfer::STATE)
+                        .field(transactional_state::TRANSACTION_ID),
                 )
             });
         let handle = required_field(frame, transfer::HANDLE)?;
@@ -81,9 +93,11 @@ impl Session {
         let gateway = setup.connection.agent().gateway();
         let link = self.link_mut(handle)?;
         let (address, service, partial) = match &mut link.role {
-            LinkRole::Incoming { address, service, partial_message: partial } => {
-                (address, *service, partial)
-            }
+            LinkRole::Incoming {
+                address,
+                service,
+                partial_message: partial,
+            } => (address, *service, partial),
             LinkRole::Detached => {
                 self.mark_rollback_only(transaction, "a message was sent on a link that had ended");
                 return Ok(None);
@@ -118,7 +132,11 @@ impl Session {
                     None => {
                         let transfer = start_transfer()?;
                         let memory = setup.writer.track_partial_memory();
-                        Box::new(PartialMessage { transfer, payload: Vec::new(), memory })
+                        Box::new(PartialMessage {
+                            transfer,
+                            payload: Vec::new(),
+                            memory,
+                        })
                     }
                 };
 
@@ -242,7 +260,8 @@ impl Session {
                 return Ok((!is_routed).then_some(RELEASED));
             };
             self.publisher.validate_message(&message)?;
-            self.add_message_to_transaction(id, address.clone(), payload).map(|()| Some(ACCEPTED))
+            self.add_message_to_transaction(id, address.clone(), payload)
+                .map(|()| Some(ACCEPTED))
         });
         match outcome {
             Ok(None) if transfer.is_settled => {}
@@ -286,14 +305,23 @@ impl Session {
     fn send_disposition(&self, first: u32, last: u32, state: Value<'_>) {
         self.send_performative(
             DISPOSITION,
-            [Value::Bool(true), Value::uint(first), Value::uint(last), Value::Bool(true), state],
+            [
+                Value::Bool(true),
+                Value::uint(first),
+                Value::uint(last),
+                Value::Bool(true),
+                state,
+            ],
         );
     }
 
     /// Stores the published messages, and sends their outcomes. One `disposition` covers a run of consecutive accepted ones. Ready once all messages are stored.
     pub(super) fn poll_stored(&mut self, context: &mut Context<'_>) -> Poll<Result<(), AmqpError>> {
-        while let Poll::Ready(PublishProgress { last_sequence, rejected, error }) =
-            self.publisher.poll(context)
+        while let Poll::Ready(PublishProgress {
+            last_sequence,
+            rejected,
+            error,
+        }) = self.publisher.poll(context)
         {
             // After an unknown outcome, a client that connects again sends the rest again.
             let rejection = error.map_or_else(
@@ -311,8 +339,9 @@ impl Session {
                     && rejected.binary_search(&pending.sequence).is_err()
             };
 
-            while let Some(first) =
-                self.pending_outcomes.pop_front_if(|pending| pending.sequence <= last_sequence)
+            while let Some(first) = self
+                .pending_outcomes
+                .pop_front_if(|pending| pending.sequence <= last_sequence)
             {
                 let mut last_id = first.delivery_id;
                 while let Some(next) = self.pending_outcomes.pop_front_if(|next| {
@@ -334,7 +363,11 @@ impl Session {
             }
         }
         self.publisher_memory.set(self.publisher.pending_bytes());
-        if self.publisher.is_idle() { Poll::Ready(Ok(())) } else { Poll::Pending }
+        if self.publisher.is_idle() {
+            Poll::Ready(Ok(()))
+        } else {
+            Poll::Pending
+        }
     }
 
     /// Waits until all published messages are stored, or until they have to wait for free disk space.

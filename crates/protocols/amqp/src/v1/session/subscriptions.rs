@@ -48,7 +48,9 @@ impl Session {
             &self.subscription_queue_name(
                 frame,
                 "durable",
-                frame.field(attach::DESIRED_CAPABILITIES).contains_symbol("global"),
+                frame
+                    .field(attach::DESIRED_CAPABILITIES)
+                    .contains_symbol("global"),
             ),
             Action::Read,
         )?;
@@ -74,9 +76,13 @@ impl Session {
         let mut arguments = TableBuilder::default();
         connection.authorized_exchange(exchange, Action::Read)?;
 
-        let client_selector =
-            options.selector.take().filter(|selector| !selector.trim().is_empty());
-        client_selector.as_deref().map_or(Ok(()), validate_selector)?;
+        let client_selector = options
+            .selector
+            .take()
+            .filter(|selector| !selector.trim().is_empty());
+        client_selector
+            .as_deref()
+            .map_or(Ok(()), validate_selector)?;
         let no_local_selector = source_filter(source, NO_LOCAL).map(|_| {
             format!(
                 "\"{ORIGIN_HEADER}\" IS NULL OR \"{ORIGIN_HEADER}\" <> '{}'",
@@ -94,7 +100,11 @@ impl Session {
 
         let fits =
             arguments.table().encoded().len() <= ARGUMENTS_BYTES_MAX && key.len() <= u8::MAX.into();
-        require(fits, INVALID_FIELD, "a topic has at most 255 bytes, and its selector about 950")?;
+        require(
+            fits,
+            INVALID_FIELD,
+            "a topic has at most 255 bytes, and its selector about 950",
+        )?;
         let capabilities = source.field(terminus::SOURCE_CAPABILITIES);
         let is_durable = source.field(terminus::DURABLE).number() > Some(0_u32);
         let is_named = is_durable || capabilities.contains_symbol("shared");
@@ -125,11 +135,17 @@ impl Session {
         {
             connection.require_on_queue(Action::Write, new_queue.name)?;
             require(
-                connection.count_messages(&queue).await?.consumers.is_empty(),
+                connection
+                    .count_messages(&queue)
+                    .await?
+                    .consumers
+                    .is_empty(),
                 RESOURCE_LOCKED,
                 "the subscription has consumers with another topic or selector",
             )?;
-            connection.delete_queue_with(new_queue.name, DeleteConditions::IF_UNUSED).await?;
+            connection
+                .delete_queue_with(new_queue.name, DeleteConditions::IF_UNUSED)
+                .await?;
             queue = connection.declare_queue(new_queue).await?.0;
         }
 

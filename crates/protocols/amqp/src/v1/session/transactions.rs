@@ -23,7 +23,10 @@ use crate::v1::types::Value;
 const ROLLBACK: &str = "amqp:transaction:rollback";
 
 fn unknown_transaction() -> AmqpError {
-    amqp_error("amqp:transaction:unknown-id", "the session has no such transaction")
+    amqp_error(
+        "amqp:transaction:unknown-id",
+        "the session has no such transaction",
+    )
 }
 
 impl Session {
@@ -33,7 +36,10 @@ impl Session {
         id: u64,
         bytes: usize,
     ) -> Result<&mut Transaction, AmqpError> {
-        let transaction = self.transactions.get_mut(&id).ok_or_else(unknown_transaction)?;
+        let transaction = self
+            .transactions
+            .get_mut(&id)
+            .ok_or_else(unknown_transaction)?;
         require(
             transaction.memory.grow(bytes),
             LIMIT_EXCEEDED,
@@ -61,7 +67,11 @@ impl Session {
         outcome: Outcome,
     ) -> Result<(), AmqpError> {
         self.reserve_transaction_memory(id, 0).map(|transaction| {
-            transaction.settlements.push(Settlement { tags, outcome, only_subscription: None });
+            transaction.settlements.push(Settlement {
+                tags,
+                outcome,
+                only_subscription: None,
+            });
         })
     }
 
@@ -69,7 +79,9 @@ impl Session {
     /// of each message, so the commit has to tell them.
     pub(super) fn mark_rollback_only(&mut self, id: Option<u64>, reason: &str) {
         if let Some(transaction) = id.and_then(|id| self.transactions.get_mut(&id)) {
-            transaction.rollback_reason.get_or_insert_with(|| reason.to_owned());
+            transaction
+                .rollback_reason
+                .get_or_insert_with(|| reason.to_owned());
         }
     }
 
@@ -87,12 +99,16 @@ impl Session {
             }
             Some(DISCHARGE) if request.field(discharge::FAIL).is_true() => self
                 .transactions
-                .remove(&parse_transaction_id(request.field(discharge::TRANSACTION_ID)))
+                .remove(&parse_transaction_id(
+                    request.field(discharge::TRANSACTION_ID),
+                ))
                 .map(|transaction| self.roll_back(transaction))
                 .map(|()| None)
                 .ok_or_else(unknown_transaction),
             Some(DISCHARGE) => self
-                .commit(parse_transaction_id(request.field(discharge::TRANSACTION_ID)))
+                .commit(parse_transaction_id(
+                    request.field(discharge::TRANSACTION_ID),
+                ))
                 .await
                 .map(|()| None),
             _ => Err(amqp_error(
@@ -148,14 +164,22 @@ impl Session {
 
     fn requeue(&mut self, settlements: Vec<Settlement>) {
         for settlement in settlements {
-            self.receiver.settle(settlement.tags, Outcome::Requeue, None);
+            self.receiver
+                .settle(settlement.tags, Outcome::Requeue, None);
         }
     }
 
     /// Commits a transaction, or requeues its settled messages and fails with a rollback. An unknown outcome ends the connection, because a coordinator can only respond with a commit or a rollback.
     async fn commit(&mut self, id: u64) -> Result<(), AmqpError> {
-        let Transaction { messages, settlements, memory, rollback_reason } =
-            self.transactions.remove(&id).ok_or_else(unknown_transaction)?;
+        let Transaction {
+            messages,
+            settlements,
+            memory,
+            rollback_reason,
+        } = self
+            .transactions
+            .remove(&id)
+            .ok_or_else(unknown_transaction)?;
         let has_incomplete_message = self.links.values().any(|link| {
             matches!(&link.role, LinkRole::Incoming { partial_message: Some(partial), .. } if partial.transfer.transaction_id == Some(id))
         });
@@ -170,7 +194,11 @@ impl Session {
             for (address, payload) in messages {
                 let message = IncomingMessage::parse(&payload)?;
                 let is_routed = commit
-                    .add(&to_broker_message(&self.setup.connection, &address, &message)?)
+                    .add(&to_broker_message(
+                        &self.setup.connection,
+                        &address,
+                        &message,
+                    )?)
                     .await?;
 
                 // Outside a transaction its sender would get `released`. A topic may have no subscriber, and a requester may be gone.
@@ -182,10 +210,17 @@ impl Session {
                     "no queue takes a message of the transaction",
                 )?;
             }
-            Ok::<(), AmqpError>(commit.finish(&mut self.receiver, &settlements).await.map(drop)?)
+            Ok::<(), AmqpError>(
+                commit
+                    .finish(&mut self.receiver, &settlements)
+                    .await
+                    .map(drop)?,
+            )
         };
 
-        let Err(error) = committing.await else { return Ok(()) };
+        let Err(error) = committing.await else {
+            return Ok(());
+        };
         let error = error.propagate_if_fatal()?;
         self.requeue(settlements);
         Err(amqp_error(ROLLBACK, error.description))

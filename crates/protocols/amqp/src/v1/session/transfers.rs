@@ -58,6 +58,8 @@ pub(super) struct Transaction {
 
 impl Transaction {
     pub(super) fn has_settled(&self, tag: u64) -> bool {
-        self.settlements.iter().any(|settlement| settlement.tags.contains(&tag))
+        self.settlements
+            .iter()
+            .any(|settlement| settlement.tags.contains(&tag))
     }
 }

@@ -24,7 +24,11 @@ fn at(seconds: u64) -> ConnectionStatus {
 
 /// Starts to wait at `seconds`. Returns the time until the next check, if the timer has to be set.
 fn sleep(watch: &mut TimeoutMonitor, seconds: u64, frame: bool, reader: bool) -> Option<Duration> {
-    let waits = WaitingFor { rest_of_request: frame, peer_to_read: reader, holds_memory: false };
+    let waits = WaitingFor {
+        rest_of_request: frame,
+        peer_to_read: reader,
+        holds_memory: false,
+    };
     watch.on_sleep(|| Duration::from_secs(seconds), waits)
 }
 
@@ -41,7 +45,10 @@ fn at_rest_it_is_looked_at_once_in_the_idle_time() {
 #[test]
 fn who_waits_for_an_answer_is_not_idle() {
     let mut watch = TimeoutMonitor::new(Duration::ZERO);
-    let waits = |seconds| ConnectionStatus { has_parked_request: true, ..at(seconds) };
+    let waits = |seconds| ConnectionStatus {
+        has_parked_request: true,
+        ..at(seconds)
+    };
     assert!(watch.check(&waits(600)).is_ok());
     assert!(watch.check(&waits(1200)).is_ok());
     assert!(watch.check(&at(1800)).is_err());
@@ -51,8 +58,16 @@ fn who_waits_for_an_answer_is_not_idle() {
 fn half_a_frame_that_stops_is_cut_after_one_period() {
     let mut watch = TimeoutMonitor::new(Duration::ZERO);
     watch.check(&at(0)).unwrap();
-    assert_eq!(sleep(&mut watch, 95, true, false), Some(PERIOD), "the timer is too far away");
-    assert_eq!(sleep(&mut watch, 96, true, false), None, "the timer is set already");
+    assert_eq!(
+        sleep(&mut watch, 95, true, false),
+        Some(PERIOD),
+        "the timer is too far away"
+    );
+    assert_eq!(
+        sleep(&mut watch, 96, true, false),
+        None,
+        "the timer is set already"
+    );
     watch.record_received(FRAME_PROGRESS_BYTES - 1);
     assert!(matches!(watch.check(&at(105)), Err(CloseCause::Stalled)));
 }
@@ -76,7 +91,11 @@ fn a_frame_that_goes_on_is_left_alone() {
     sleep(&mut watch, 0, true, false);
     for period in 1..100 {
         watch.record_received(FRAME_PROGRESS_BYTES);
-        assert_eq!(watch.check(&at(10 * period)).unwrap(), PERIOD, "slow is not idle");
+        assert_eq!(
+            watch.check(&at(10 * period)).unwrap(),
+            PERIOD,
+            "slow is not idle"
+        );
     }
 }
 
@@ -135,7 +154,10 @@ fn a_reader_that_takes_something_is_left_alone() {
         if period % 2 == 0 {
             watch.record_sent(1);
         }
-        assert!(watch.check(&at(10 * period)).is_ok(), "after {period} periods");
+        assert!(
+            watch.check(&at(10 * period)).is_ok(),
+            "after {period} periods"
+        );
     }
 
     sleep(&mut watch, 1000, false, false);

@@ -10,7 +10,9 @@ use broker::{Broker, Image, NodeId, Partition, ServiceState, Topic};
 
 /// Whether consumers should fetch from the replica on `node`: it is in sync and undamaged, and its node is alive, healthy and not being drained. A drained node may stop at any moment.
 fn is_readable(image: &Image, topic: &Topic, partition_index: i32, node: NodeId) -> bool {
-    let partition = image.topic_by_id(topic.id).and_then(|topic| topic.partition(partition_index));
+    let partition = image
+        .topic_by_id(topic.id)
+        .and_then(|topic| topic.partition(partition_index));
     partition.is_some_and(|partition| partition.leader.is_some() && partition.isr.contains(&node))
         && image.is_alive(node)
         && image.service_state(node) == ServiceState::Serving
@@ -41,7 +43,9 @@ pub(super) fn preferred_read_replica(
 ) -> Option<NodeId> {
     let image = broker.image();
     let is_in_rack = |node: NodeId| {
-        image.broker(node).is_some_and(|registration| registration.rack.as_deref() == Some(rack))
+        image
+            .broker(node)
+            .is_some_and(|registration| registration.rack.as_deref() == Some(rack))
     };
     let in_sync = &image.topic_by_id(topic.id)?.partition(partition_index)?.isr;
     if is_in_rack(broker.node_id()) {

@@ -108,7 +108,11 @@ impl ReadAttempt {
                     attempt.must_respond_now |=
                         fetched.in_older_segment || result.preferred_replica.is_some();
 
-                    let buffers = fetched.slice.regions.iter().filter(|region| region.is_buffer());
+                    let buffers = fetched
+                        .slice
+                        .regions
+                        .iter()
+                        .filter(|region| region.is_buffer());
                     loaded_bytes += buffers.map(|region| region.len).sum::<usize>();
                     // Reads from disk use up that disk's I/O budget, which the consumer pays for with a pause.
                     if let (Some(started_at), Some(log)) = (started_at, &result.log)
@@ -117,8 +121,11 @@ impl ReadAttempt {
                         let bytes = fetched.slice.disk_bytes as u64;
                         let now = clock.monotonic();
                         let read_time = now.saturating_sub(started_at);
-                        attempt.throttle_time +=
-                            log.storage().dir.disk_budget().pause_after(bytes, read_time, now);
+                        attempt.throttle_time += log
+                            .storage()
+                            .dir
+                            .disk_budget()
+                            .pause_after(bytes, read_time, now);
                     }
                 }
                 Err(PartitionReadError::NotInMemory) => {
@@ -155,7 +162,10 @@ impl ReadAttempt {
 
     /// The downloads that partitions wait for.
     pub(super) fn downloads(&self) -> Vec<Download> {
-        self.partitions.iter().filter_map(|partition| partition.download.clone()).collect()
+        self.partitions
+            .iter()
+            .filter_map(|partition| partition.download.clone())
+            .collect()
     }
 
     /// How long to throttle `walser export` on this machine, which writes the fetched records to a file that may share a disk with the logs. The time to write them is estimated from their size.
@@ -167,7 +177,9 @@ impl ReadAttempt {
             let storage = partition.log.as_ref()?.storage();
             let budget = storage.dir.disk_budget();
             let write_time = Duration::from_nanos(bytes * COPY_NS_PER_BYTE);
-            budget.is_busy(now).then(|| budget.pause_after(bytes, write_time, now))
+            budget
+                .is_busy(now)
+                .then(|| budget.pause_after(bytes, write_time, now))
         });
         let sum = pauses.reduce(|sum, pause| sum + pause);
         sum.map_or(Duration::ZERO, |total| total.max(Duration::from_millis(1)))
@@ -178,9 +190,14 @@ impl ReadAttempt {
     /// With [`DiskWait::Never`], returns false if a region would need the disk. The read then has to be repeated, so that corruption is an error of its partition and does not close the connection.
     pub(super) fn load_batches(&mut self, copy_max: usize, wait: DiskWait) -> bool {
         for result in &mut self.partitions {
-            let Ok(fetched) = &result.fetched else { continue };
-            let chunks =
-                fetched.slice.regions.iter().map(|region| load_region(region, copy_max, wait));
+            let Ok(fetched) = &result.fetched else {
+                continue;
+            };
+            let chunks = fetched
+                .slice
+                .regions
+                .iter()
+                .map(|region| load_region(region, copy_max, wait));
             match chunks.collect::<io::Result<Option<_>>>() {
                 Ok(Some(chunks)) => result.chunks = chunks,
                 Ok(None) => return false,
@@ -236,11 +253,19 @@ fn find_serving_replica(
             let preferred_replica = rack.and_then(|rack| {
                 follower_reads::preferred_read_replica(broker, &topic, partition_index, rack)
             });
-            Ok(ServingReplica { log, is_follower: false, preferred_replica })
+            Ok(ServingReplica {
+                log,
+                is_follower: false,
+                preferred_replica,
+            })
         }
         Err(PartitionError::NotLeader) if rack.is_some() => {
             let log = follower_reads::readable_follower(broker, &topic, partition_index)?;
-            Ok(ServingReplica { log, is_follower: true, preferred_replica: None })
+            Ok(ServingReplica {
+                log,
+                is_follower: true,
+                preferred_replica: None,
+            })
         }
         Err(error) => Err(error),
     }
@@ -264,27 +289,37 @@ fn read_partition(
     }
 
     let topic = params.topic_ref(&requested.topic);
-    let ServingReplica { log, is_follower, mut preferred_replica } =
-        match find_serving_replica(broker, topic, requested.partition, rack) {
-            Ok(source) => source,
-            Err(error) => return PartitionFetch::failed(error.into()),
-        };
+    let ServingReplica {
+        log,
+        is_follower,
+        mut preferred_replica,
+    } = match find_serving_replica(broker, topic, requested.partition, rack) {
+        Ok(source) => source,
+        Err(error) => return PartitionFetch::failed(error.into()),
+    };
 
     let client_epoch = (requested.current_leader_epoch >= 0)
         .then_some(LeaderEpoch(requested.current_leader_epoch));
     let bytes_left = params.bytes_max.saturating_sub(bytes_used);
-    let bytes_max = usize::try_from(requested.bytes_max).unwrap_or_default().min(bytes_left);
+    let bytes_max = usize::try_from(requested.bytes_max)
+        .unwrap_or_default()
+        .min(bytes_left);
     let bytes_max = if requested.dead_letter_filter.is_some() {
         bytes_max.min(FILTERED_READ_BYTES_MAX)
     } else {
         bytes_max
     };
     // The first partition with records returns a whole batch, whatever the limits are (KIP-74).
-    let first_batch = if bytes_used == 0 { FirstBatch::AnySize } else { FirstBatch::WithinLimit };
+    let first_batch = if bytes_used == 0 {
+        FirstBatch::AnySize
+    } else {
+        FirstBatch::WithinLimit
+    };
 
     let mut download = None;
-    let mut fetched =
-        check_leader_epoch(&log, client_epoch).map_err(PartitionReadError::from).and_then(|()| {
+    let mut fetched = check_leader_epoch(&log, client_epoch)
+        .map_err(PartitionReadError::from)
+        .and_then(|()| {
             let offset = Offset(requested.fetch_offset);
             // Redirect to the follower only for offsets in the local log. The leader serves all others itself.
             if preferred_replica.is_some() {
@@ -358,7 +393,13 @@ fn read_partition(
         fetched.adapt_for_old_client();
     }
 
-    PartitionFetch { log: Some(log), fetched, chunks: SmallVec::new(), preferred_replica, download }
+    PartitionFetch {
+        log: Some(log),
+        fetched,
+        chunks: SmallVec::new(),
+        preferred_replica,
+        download,
+    }
 }
 
 /// The size limits and options of a Fetch request.

@@ -12,7 +12,11 @@ const COPY_BYTES_MAX: usize = 32 * 1024;
 
 /// The size up to which regions are copied into a response. Zero while memory is short.
 pub(crate) fn copy_bytes_max(broker: &Broker) -> usize {
-    if broker.budget().has_response_pressure() { 0 } else { COPY_BYTES_MAX }
+    if broker.budget().has_response_pressure() {
+        0
+    } else {
+        COPY_BYTES_MAX
+    }
 }
 
 /// The chunks to send for all batches of one partition in a response to a follower. Regions of up to `copy_max` bytes are copied if they are in memory. The send queue reads the others from their files.
@@ -20,13 +24,17 @@ pub(crate) fn replication_chunks(
     partition: &FollowerResponse,
     copy_max: usize,
 ) -> impl Iterator<Item = Chunk> {
-    partition.outcome.iter().flat_map(|records| &records.slice.regions).map(move |region| {
-        let is_copied = region.len <= copy_max || region.is_buffer();
-        if is_copied && let Ok(Some(bytes)) = region.load_in_memory() {
-            return Chunk::Bytes(bytes);
-        }
-        Chunk::File(FileChunk::new(region.clone()))
-    })
+    partition
+        .outcome
+        .iter()
+        .flat_map(|records| &records.slice.regions)
+        .map(move |region| {
+            let is_copied = region.len <= copy_max || region.is_buffer();
+            if is_copied && let Ok(Some(bytes)) = region.load_in_memory() {
+                return Chunk::Bytes(bytes);
+            }
+            Chunk::File(FileChunk::new(region.clone()))
+        })
 }
 
 /// Builds the records field of a response. Appends file regions to `file_chunks`, and refers to them by their index there. `None` if an index or a length does not fit into 32 bits.

@@ -17,5 +17,9 @@ pub(super) struct RequestPosition {
 
 /// Refers to a topic by id or by name, as a request of this version does.
 pub(super) fn topic_ref(version: i16, id: Uuid, name: &str) -> TopicRef<'_> {
-    if version >= TOPIC_IDS_SINCE { TopicRef::Id(TopicId(id)) } else { TopicRef::Name(name) }
+    if version >= TOPIC_IDS_SINCE {
+        TopicRef::Id(TopicId(id))
+    } else {
+        TopicRef::Name(name)
+    }
 }

@@ -15,8 +15,10 @@ pub(super) struct SchemaErrors(Vec<(RequestPosition, PartitionProduceResponse)>)
 impl SchemaErrors {
     /// The response for the partition at `position`, if its batches have failed validation.
     pub(super) fn get(&self, position: RequestPosition) -> Option<&PartitionProduceResponse> {
-        let index =
-            self.0.binary_search_by_key(&position, |(entry_position, _)| *entry_position).ok()?;
+        let index = self
+            .0
+            .binary_search_by_key(&position, |(entry_position, _)| *entry_position)
+            .ok()?;
         self.0.get(index).map(|(_, response)| response)
     }
 }
@@ -38,11 +40,14 @@ pub(super) fn unverified_partitions(
             continue;
         };
         for (partition_index, partition_data) in data.partition_data.iter().enumerate() {
-            if !replicas
-                .schema_gate
-                .passes_from_cache(&topic, partition_data.records.as_deref().unwrap_or_default())
-            {
-                positions.push(RequestPosition { topic: topic_index, partition: partition_index });
+            if !replicas.schema_gate.passes_from_cache(
+                &topic,
+                partition_data.records.as_deref().unwrap_or_default(),
+            ) {
+                positions.push(RequestPosition {
+                    topic: topic_index,
+                    partition: partition_index,
+                });
             }
         }
     }
@@ -59,8 +64,12 @@ pub(super) async fn verify_schema_ids(
     let mut errors = Vec::new();
     let mut is_registry_down = false;
     for position in unverified {
-        let Some(data) = request.topic_data.get(position.topic) else { continue };
-        let Some(partition_data) = data.partition_data.get(position.partition) else { continue };
+        let Some(data) = request.topic_data.get(position.topic) else {
+            continue;
+        };
+        let Some(partition_data) = data.partition_data.get(position.partition) else {
+            continue;
+        };
         let Ok(topic) = broker.topic(topic_ref(version, data.topic_id, &data.name)) else {
             continue;
         };

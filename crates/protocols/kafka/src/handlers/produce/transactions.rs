@@ -43,7 +43,10 @@ impl Admissions {
         &self,
         position: RequestPosition,
     ) -> Result<TransactionVerification, ErrorCode> {
-        let entry = self.0.iter().find(|(entry_position, _)| *entry_position == position);
+        let entry = self
+            .0
+            .iter()
+            .find(|(entry_position, _)| *entry_position == position);
         entry.map_or(Ok(None), |(_, outcome)| *outcome)
     }
 }
@@ -72,22 +75,35 @@ impl TransactionEnrollment {
                     return Err(ErrorCode::TransactionalIdAuthorizationFailed);
                 };
 
-                let producer = Producer { id, epoch: header.producer_epoch };
+                let producer = Producer {
+                    id,
+                    epoch: header.producer_epoch,
+                };
                 let expected_producer = *first_producer.get_or_insert(producer);
                 if producer != expected_producer {
                     return Err(ErrorCode::InvalidRequest);
                 }
 
                 let topic = topic.get_or_insert_with(|| {
-                    server.broker.topic(topic_ref(context.version, data.topic_id, &data.name))
+                    server
+                        .broker
+                        .topic(topic_ref(context.version, data.topic_id, &data.name))
                 });
 
                 // Skip unknown topics and partitions: the append reports their errors.
                 let Ok(topic) = topic else { continue };
-                let Ok(partition) = topic.leader_partition(partition_data.index) else { continue };
-                if !server.broker.transactions().is_transaction_open(&partition, producer) {
-                    let position =
-                        RequestPosition { topic: topic_index, partition: partition_index };
+                let Ok(partition) = topic.leader_partition(partition_data.index) else {
+                    continue;
+                };
+                if !server
+                    .broker
+                    .transactions()
+                    .is_transaction_open(&partition, producer)
+                {
+                    let position = RequestPosition {
+                        topic: topic_index,
+                        partition: partition_index,
+                    };
                     partitions.push((position, partition));
                 }
             }
@@ -110,15 +126,26 @@ impl TransactionEnrollment {
                 TRANSACTION_V0
             },
         };
-        Ok(Some(TransactionEnrollment { participant, version: context.version, partitions }))
+        Ok(Some(TransactionEnrollment {
+            participant,
+            version: context.version,
+            partitions,
+        }))
     }
 
     /// Asks the transaction coordinator to add or verify each partition, and returns its decisions by position in the request.
     pub(super) async fn call_coordinator(self, broker: &Broker) -> Admissions {
-        let TransactionEnrollment { participant, version, partitions: entries } = self;
+        let TransactionEnrollment {
+            participant,
+            version,
+            partitions: entries,
+        } = self;
         let (positions, partitions): (Vec<RequestPosition>, Vec<_>) = entries.into_iter().unzip();
-        let outcomes =
-            broker.transactions().join_transaction(&participant, &partitions).await.into_iter();
+        let outcomes = broker
+            .transactions()
+            .join_transaction(&participant, &partitions)
+            .await
+            .into_iter();
         let outcomes =
             outcomes.map(|outcome| outcome.map_err(|error| to_produce_error(error, version)));
         Admissions(positions.into_iter().zip(outcomes).collect())

@@ -10,24 +10,38 @@ const ENABLE: (&str, &str) = ("errors.deadletterqueue.group.enable", "true");
 
 /// Each letter as its value and the values of its headers.
 async fn letters(bench: &mut Bench) -> Vec<String> {
-    let answer = bench.client.call(FETCH_BY_NAME, &fetch_request("dlq.t", 0, 0)).await;
-    let bytes = answer.responses[0].partitions[0].records.as_ref().and_then(|it| it.to_bytes());
+    let answer = bench
+        .client
+        .call(FETCH_BY_NAME, &fetch_request("dlq.t", 0, 0))
+        .await;
+    let bytes = answer.responses[0].partitions[0]
+        .records
+        .as_ref()
+        .and_then(|it| it.to_bytes());
     let mut letters = Vec::new();
     for batch in records::batches(&bytes.expect("records")).flatten() {
         for record in batch.records(batch.record_section()).flatten() {
             let (ids, own): (Vec<_>, Vec<_>) = record.headers.partition(|it| it.0 == b"walser-id");
-            assert_eq!(ids.len(), usize::from(record.value.is_some()), "only a copy has an id");
-            let (topic_ids, own): (Vec<_>, Vec<_>) =
-                own.into_iter().partition(|it| it.0 == b"__dlq.errors.topic.id");
+            assert_eq!(
+                ids.len(),
+                usize::from(record.value.is_some()),
+                "only a copy has an id"
+            );
+            let (topic_ids, own): (Vec<_>, Vec<_>) = own
+                .into_iter()
+                .partition(|it| it.0 == b"__dlq.errors.topic.id");
             assert_eq!(
                 topic_ids.len(),
                 usize::from(record.value.is_none()),
                 "a reference names its topic's id"
             );
 
-            let parts = [record.value].into_iter().chain(own.into_iter().map(|header| header.1));
-            let parts: Vec<_> =
-                parts.map(|it| String::from_utf8_lossy(it.unwrap_or(b"-"))).collect();
+            let parts = [record.value]
+                .into_iter()
+                .chain(own.into_iter().map(|header| header.1));
+            let parts: Vec<_> = parts
+                .map(|it| String::from_utf8_lossy(it.unwrap_or(b"-")))
+                .collect();
             letters.push(parts.join(" "));
         }
     }
@@ -36,8 +50,12 @@ async fn letters(bench: &mut Bench) -> Vec<String> {
 
 #[tokio::test]
 async fn rejected_and_exhausted_records_get_letters() {
-    let mut bench =
-        Bench::new(&[TOPIC, (COPY.0, "false"), ("share.delivery.count.limit", "2")]).await;
+    let mut bench = Bench::new(&[
+        TOPIC,
+        (COPY.0, "false"),
+        ("share.delivery.count.limit", "2"),
+    ])
+    .await;
     bench.client.create_with("dlq.t", 1, &[ENABLE]).await;
     bench.produce(&[&["a", "b", "c"]]).await;
     let mut member = bench.member("one").await;
@@ -57,7 +75,12 @@ async fn rejected_and_exhausted_records_get_letters() {
 #[tokio::test]
 async fn dead_records_wait_for_their_topic_across_a_crash_and_block_nobody() {
     let mut bench = Bench::new(&[TOPIC, COPY]).await;
-    bench.produce(&[&["deleted", "b", &"too large".repeat(100), "d"], &["healthy"]]).await;
+    bench
+        .produce(&[
+            &["deleted", "b", &"too large".repeat(100), "d"],
+            &["healthy"],
+        ])
+        .await;
     let mut member = bench.member("one").await;
     member.acquire(1).await;
     member.settle(0, 3, &[REJECT]).await;
@@ -71,7 +94,10 @@ async fn dead_records_wait_for_their_topic_across_a_crash_and_block_nobody() {
     delete_before(&mut bench, 1).await;
     assert_eq!(bench.summary().await, (0, 1));
 
-    bench.client.create_with("dlq.t", 1, &[ENABLE, ("max.message.bytes", "600")]).await;
+    bench
+        .client
+        .create_with("dlq.t", 1, &[ENABLE, ("max.message.bytes", "600")])
+        .await;
     bench.reaches(5).await;
     let expected = ["- t 0 0", "b t 0 1", "- t 0 2", "d t 0 3"];
     assert_eq!(

@@ -63,8 +63,14 @@ impl Bench {
     pub async fn new(settings: &[(&str, &str)]) -> Bench {
         let node = Node::with(&FLAGS).await;
         let mut client = node.connect().await;
-        let mut bench = Bench { topic: client.create("t", 1).await, node, client };
-        bench.configure(&[("share.auto.offset.reset", "earliest")]).await;
+        let mut bench = Bench {
+            topic: client.create("t", 1).await,
+            node,
+            client,
+        };
+        bench
+            .configure(&[("share.auto.offset.reset", "earliest")])
+            .await;
         bench.configure(settings).await;
         bench
     }
@@ -76,11 +82,20 @@ impl Bench {
             value: Some(value.into()),
         };
         let configs = settings.iter().map(set).collect();
-        let resources =
-            vec![AlterConfigsResource { resource_type: 32, resource_name: "g".into(), configs }];
+        let resources = vec![AlterConfigsResource {
+            resource_type: 32,
+            resource_name: "g".into(),
+            configs,
+        }];
         let answer = self
             .client
-            .call(1, &IncrementalAlterConfigsRequest { resources, validate_only: false })
+            .call(
+                1,
+                &IncrementalAlterConfigsRequest {
+                    resources,
+                    validate_only: false,
+                },
+            )
             .await;
         assert_eq!(answer.responses[0].error_code, 0, "{answer:?}");
     }
@@ -92,7 +107,13 @@ impl Bench {
     }
 
     pub async fn member(&self, name: &'static str) -> Member {
-        Member { client: self.node.connect().await, name, topic: self.topic, epoch: 0, version: 2 }
+        Member {
+            client: self.node.connect().await,
+            name,
+            topic: self.topic,
+            epoch: 0,
+            version: 2,
+        }
     }
 
     /// The stored start, and how many records after it are done.
@@ -103,24 +124,40 @@ impl Bench {
         }];
         let answer = self
             .client
-            .call(1, &ReadShareGroupStateSummaryRequest { group_id: "g".into(), topics })
+            .call(
+                1,
+                &ReadShareGroupStateSummaryRequest {
+                    group_id: "g".into(),
+                    topics,
+                },
+            )
             .await;
         let state = &answer.results[0].partitions[0];
         (state.start_offset, state.delivery_complete_count)
     }
 
     pub async fn reaches(&mut self, start: i64) {
-        eventually("the start is stored", async || self.summary().await == (start, 0)).await;
+        eventually("the start is stored", async || {
+            self.summary().await == (start, 0)
+        })
+        .await;
     }
 
     /// Cuts the power, and starts again.
     pub async fn crash(self) -> Bench {
-        let sim = Sim { disk: self.node.sim.disk.clone(), ..Sim::new(8) };
+        let sim = Sim {
+            disk: self.node.sim.disk.clone(),
+            ..Sim::new(8)
+        };
         sim.disk.crash(CrashLoss::Everything);
         self.node.server.stop().await;
         self.node.broker.stop().await;
         let node = Node::on(sim, &FLAGS).await;
-        Bench { client: node.connect().await, node, topic: self.topic }
+        Bench {
+            client: node.connect().await,
+            node,
+            topic: self.topic,
+        }
     }
 }
 
@@ -133,7 +170,10 @@ impl Member {
             share_session_epoch: self.epoch,
             max_wait_ms: 60_000,
             max_records,
-            topics: vec![FetchTopic { topic_id: self.topic, partitions: vec![Default::default()] }],
+            topics: vec![FetchTopic {
+                topic_id: self.topic,
+                partitions: vec![Default::default()],
+            }],
             ..ShareFetchRequest::default()
         }
     }
@@ -146,7 +186,12 @@ impl Member {
     }
 
     pub async fn fetch(&mut self, max_records: i32) -> PartitionData {
-        self.send(&self.request(max_records)).await.responses.remove(0).partitions.remove(0)
+        self.send(&self.request(max_records))
+            .await
+            .responses
+            .remove(0)
+            .partitions
+            .remove(0)
     }
 
     pub async fn acquire(&mut self, max_records: i32) -> Vec<(i64, i64, i16)> {
@@ -154,21 +199,34 @@ impl Member {
     }
 
     pub async fn gets_nothing(&mut self) {
-        let answer = self.send(&ShareFetchRequest { max_wait_ms: 20, ..self.request(9) }).await;
+        let answer = self
+            .send(&ShareFetchRequest {
+                max_wait_ms: 20,
+                ..self.request(9)
+            })
+            .await;
         assert_eq!(ranges(&answer.responses[0].partitions[0]), []);
     }
 
     pub async fn settle(&mut self, first_offset: i64, last_offset: i64, types: &[i8]) -> ErrorCode {
-        let batch =
-            AcknowledgementBatch { first_offset, last_offset, acknowledge_types: types.to_vec() };
-        let partitions =
-            vec![AcknowledgePartition { partition_index: 0, acknowledgement_batches: vec![batch] }];
+        let batch = AcknowledgementBatch {
+            first_offset,
+            last_offset,
+            acknowledge_types: types.to_vec(),
+        };
+        let partitions = vec![AcknowledgePartition {
+            partition_index: 0,
+            acknowledgement_batches: vec![batch],
+        }];
         let request = ShareAcknowledgeRequest {
             group_id: Some("g".into()),
             member_id: Some(self.name.into()),
             share_session_epoch: self.epoch,
             is_renew_ack: types.contains(&RENEW),
-            topics: vec![AcknowledgeTopic { topic_id: self.topic, partitions }],
+            topics: vec![AcknowledgeTopic {
+                topic_id: self.topic,
+                partitions,
+            }],
         };
         self.epoch += 1;
         let answer = self.client.call(self.version, &request).await;

@@ -23,34 +23,73 @@ async fn alter(client: &mut Client, start_offset: i64) -> i16 {
 }
 
 async fn alter_group(client: &mut Client, group: &'static str, start_offset: i64) -> i16 {
-    let partitions =
-        vec![AlterShareGroupOffsetsRequestPartition { partition_index: 0, start_offset }];
-    let topics = vec![AlterShareGroupOffsetsRequestTopic { topic_name: "t".into(), partitions }];
+    let partitions = vec![AlterShareGroupOffsetsRequestPartition {
+        partition_index: 0,
+        start_offset,
+    }];
+    let topics = vec![AlterShareGroupOffsetsRequestTopic {
+        topic_name: "t".into(),
+        partitions,
+    }];
     client
-        .call(0, &AlterShareGroupOffsetsRequest { group_id: group.into(), topics })
+        .call(
+            0,
+            &AlterShareGroupOffsetsRequest {
+                group_id: group.into(),
+                topics,
+            },
+        )
         .await
         .error_code
 }
 
 async fn delete_offsets(client: &mut Client) -> i16 {
-    let topics = vec![DeleteShareGroupOffsetsRequestTopic { topic_name: "t".into() }];
+    let topics = vec![DeleteShareGroupOffsetsRequestTopic {
+        topic_name: "t".into(),
+    }];
     client
-        .call(0, &DeleteShareGroupOffsetsRequest { group_id: "g".into(), topics })
+        .call(
+            0,
+            &DeleteShareGroupOffsetsRequest {
+                group_id: "g".into(),
+                topics,
+            },
+        )
         .await
         .error_code
 }
 
 async fn delete_group(client: &mut Client) -> i16 {
-    client.call(2, &DeleteGroupsRequest { groups_names: vec!["g".into()] }).await.results[0]
+    client
+        .call(
+            2,
+            &DeleteGroupsRequest {
+                groups_names: vec!["g".into()],
+            },
+        )
+        .await
+        .results[0]
         .error_code
 }
 
 /// The start and the lag of each partition.
 async fn describe(client: &mut Client) -> Vec<(i64, i64)> {
-    let groups = vec![DescribeShareGroupOffsetsRequestGroup { group_id: "g".into(), topics: None }];
-    let group = client.call(1, &DescribeShareGroupOffsetsRequest { groups }).await.groups.remove(0);
+    let groups = vec![DescribeShareGroupOffsetsRequestGroup {
+        group_id: "g".into(),
+        topics: None,
+    }];
+    let group = client
+        .call(1, &DescribeShareGroupOffsetsRequest { groups })
+        .await
+        .groups
+        .remove(0);
     assert_eq!(group.error_code, 0);
-    group.topics.iter().flat_map(|it| &it.partitions).map(|it| (it.start_offset, it.lag)).collect()
+    group
+        .topics
+        .iter()
+        .flat_map(|it| &it.partitions)
+        .map(|it| (it.start_offset, it.lag))
+        .collect()
 }
 
 #[tokio::test]
@@ -71,16 +110,33 @@ async fn only_a_group_without_members_is_reset_or_deleted() {
         ..Default::default()
     };
     assert_eq!(client.call(1, &join).await.error_code, 0);
-    let refused =
-        [alter(client, 0).await, delete_offsets(client).await, delete_group(client).await];
+    let refused = [
+        alter(client, 0).await,
+        delete_offsets(client).await,
+        delete_group(client).await,
+    ];
     assert_eq!(refused, [ErrorCode::NonEmptyGroup.number(); 3]);
     assert_eq!(describe(client).await, [(1, 2)]);
 
-    client.call(1, &ShareGroupHeartbeatRequest { member_epoch: -1, ..join }).await;
-    assert_eq!((delete_offsets(client).await, bench.summary().await.0), (0, -1));
+    client
+        .call(
+            1,
+            &ShareGroupHeartbeatRequest {
+                member_epoch: -1,
+                ..join
+            },
+        )
+        .await;
+    assert_eq!(
+        (delete_offsets(client).await, bench.summary().await.0),
+        (0, -1)
+    );
     assert_eq!(describe(client).await, []);
     assert_eq!((alter(client, 3).await, bench.summary().await.0), (0, 3));
-    assert_eq!((delete_group(client).await, bench.summary().await.0), (0, -1));
+    assert_eq!(
+        (delete_group(client).await, bench.summary().await.0),
+        (0, -1)
+    );
 }
 
 #[tokio::test]
@@ -94,7 +150,9 @@ async fn an_open_queue_forgets_its_place_when_it_is_reset() {
     assert_eq!(alter(client, 2).await, 0);
     assert_eq!(member.acquire(9).await, [(2, 2, 1)]);
     assert_eq!(delete_group(client).await, 0);
-    bench.configure(&[("share.auto.offset.reset", "earliest")]).await;
+    bench
+        .configure(&[("share.auto.offset.reset", "earliest")])
+        .await;
     assert_eq!(member.acquire(1).await, [(0, 0, 1)]);
 }
 
@@ -141,8 +199,10 @@ async fn no_group_id_names_the_keyed_queue_of_another_group() {
     let client = &mut bench.node.connect().await;
     client.find_group(KEYED).await;
 
-    let fetch =
-        ShareFetchRequest { group_id: Some(KEYED.into()), ..bench.member("one").await.request(1) };
+    let fetch = ShareFetchRequest {
+        group_id: Some(KEYED.into()),
+        ..bench.member("one").await.request(1)
+    };
     let join = ShareGroupHeartbeatRequest {
         group_id: KEYED.into(),
         member_id: "one".into(),

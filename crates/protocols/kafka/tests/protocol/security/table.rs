@@ -45,8 +45,10 @@ impl Check {
                 Some(topic) => topic.id.0,
                 None => self.admin.create("x", 2).await,
             };
-            let mut request =
-                R::generate(&mut Dice::plain(id), R::version(version).expect("a version"));
+            let mut request = R::generate(
+                &mut Dice::plain(id),
+                R::version(version).expect("a version"),
+            );
             adjust(&mut request);
 
             let mut nobody = self.node.connect().await;
@@ -61,14 +63,19 @@ impl Check {
                 continue;
             }
             for need in needs {
-                self.node.set_rules(&[&EVERYTHING[..], &[&format!("-{need}")]].concat()).await;
+                self.node
+                    .set_rules(&[&EVERYTHING[..], &[&format!("-{need}")]].concat())
+                    .await;
                 let before = self.node.broker.image().version();
                 let response = self.app.call(version, &request).await;
 
                 // Its first versions have no field for an error.
                 let is_empty =
                     R::KEY == ApiKey::DescribeLogDirs && response == R::Response::default();
-                assert!(is_refusal(&response) || is_empty, "{what} without '{need}': {response:?}");
+                assert!(
+                    is_refusal(&response) || is_empty,
+                    "{what} without '{need}': {response:?}"
+                );
                 assert_eq!(
                     self.node.broker.image().version(),
                     before,
@@ -77,7 +84,10 @@ impl Check {
             }
             self.node.set_rules(needs).await;
             let response = self.app.call(version, &request).await;
-            assert!(!is_refusal(&response), "{what} with {needs:?}: {response:?}");
+            assert!(
+                !is_refusal(&response),
+                "{what} with {needs:?}: {response:?}"
+            );
         }
     }
 }
@@ -85,9 +95,14 @@ impl Check {
 /// Whether any error code in the response, at any depth, is one of authorization.
 fn is_refusal(response: &impl std::fmt::Debug) -> bool {
     let text = format!("{response:?}");
-    let mut codes =
-        text.split("error_code: ").filter_map(|rest| rest.split([',', ' ']).next()?.parse().ok());
-    codes.any(|code| ErrorCode::from_wire(code).name().ends_with("AUTHORIZATION_FAILED"))
+    let mut codes = text
+        .split("error_code: ")
+        .filter_map(|rest| rest.split([',', ' ']).next()?.parse().ok());
+    codes.any(|code| {
+        ErrorCode::from_wire(code)
+            .name()
+            .ends_with("AUTHORIZATION_FAILED")
+    })
 }
 
 /// `Request in versions = needs => adjustment;`
@@ -214,19 +229,34 @@ async fn every_version_of_every_api_needs_exactly_its_permissions() {
     let app = node.connect_as("app").await;
     admin.find_group("x").await;
 
-    let before_login =
-        [ApiKey::ApiVersions, ApiKey::SaslHandshake, ApiKey::SaslAuthenticate].map(ApiKey::number);
+    let before_login = [
+        ApiKey::ApiVersions,
+        ApiKey::SaslHandshake,
+        ApiKey::SaslAuthenticate,
+    ]
+    .map(ApiKey::number);
     let advertised = admin.call(0, &ApiVersionsRequest::default()).await.api_keys;
     let all = advertised
         .iter()
         .flat_map(|api| (api.min_version..=api.max_version).map(|it| (api.api_key, it)));
 
     // Produce is advertised from version 0 and served from 3.
-    let unchecked = all.filter(|it| !before_login.contains(&it.0) && *it >= (0, 3)).collect();
-    let mut check = Check { node, admin, app, unchecked };
+    let unchecked = all
+        .filter(|it| !before_login.contains(&it.0) && *it >= (0, 3))
+        .collect();
+    let mut check = Check {
+        node,
+        admin,
+        app,
+        unchecked,
+    };
     topics(&mut check).await;
     groups(&mut check).await;
     transactions(&mut check).await;
     cluster(&mut check).await;
-    assert_eq!(check.unchecked, BTreeSet::new(), "these keys and versions have no check");
+    assert_eq!(
+        check.unchecked,
+        BTreeSet::new(),
+        "these keys and versions have no check"
+    );
 }

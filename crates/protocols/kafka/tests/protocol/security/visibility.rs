@@ -54,12 +54,22 @@ async fn lists_leave_out_what_the_user_may_not_see() {
         topics: None,
         ..Default::default()
     }];
-    let page = DescribeTopicPartitionsRequest { response_partition_limit: 1, ..Default::default() };
+    let page = DescribeTopicPartitionsRequest {
+        response_partition_limit: 1,
+        ..Default::default()
+    };
 
     for list in [
         format!(
             "{:?}",
-            app.call(12, &MetadataRequest { topics: None, ..Default::default() }).await
+            app.call(
+                12,
+                &MetadataRequest {
+                    topics: None,
+                    ..Default::default()
+                }
+            )
+            .await
         ),
         format!("{:?}", app.call(0, &page).await),
         format!("{:?}", app.call(4, &ListGroupsRequest::default()).await),
@@ -67,11 +77,25 @@ async fn lists_leave_out_what_the_user_may_not_see() {
             "{:?}",
             app.call(
                 7,
-                &OffsetFetchRequest { group_id: "open".into(), topics: None, ..Default::default() }
+                &OffsetFetchRequest {
+                    group_id: "open".into(),
+                    topics: None,
+                    ..Default::default()
+                }
             )
             .await
         ),
-        format!("{:?}", app.call(9, &OffsetFetchRequest { groups, ..Default::default() }).await),
+        format!(
+            "{:?}",
+            app.call(
+                9,
+                &OffsetFetchRequest {
+                    groups,
+                    ..Default::default()
+                }
+            )
+            .await
+        ),
     ] {
         assert!(
             list.contains("open") && !list.contains("secret") && !list.contains("__"),
@@ -80,26 +104,39 @@ async fn lists_leave_out_what_the_user_may_not_see() {
     }
 
     let read_write_describe = 1 << 3 | 1 << 4 | 1 << 8;
-    assert_eq!(app.call(0, &page).await.topics[0].topic_authorized_operations, read_write_describe);
+    assert_eq!(
+        app.call(0, &page).await.topics[0].topic_authorized_operations,
+        read_write_describe
+    );
 }
 
 #[tokio::test]
 async fn metadata_neither_tells_nor_creates_without_the_right() {
     let (node, _, mut app) = start().await;
-    for (version, name) in
-        [0, 12].into_iter().flat_map(|it| [(it, "secret"), (it, "absent"), (it, "new")])
+    for (version, name) in [0, 12]
+        .into_iter()
+        .flat_map(|it| [(it, "secret"), (it, "absent"), (it, "new")])
     {
-        let topics =
-            Some(vec![MetadataRequestTopic { name: Some(name.into()), ..Default::default() }]);
+        let topics = Some(vec![MetadataRequestTopic {
+            name: Some(name.into()),
+            ..Default::default()
+        }]);
         let response = app
             .call(
                 version,
-                &MetadataRequest { topics, allow_auto_topic_creation: true, ..Default::default() },
+                &MetadataRequest {
+                    topics,
+                    allow_auto_topic_creation: true,
+                    ..Default::default()
+                },
             )
             .await;
 
-        let found: Vec<_> =
-            response.topics.iter().map(|it| (it.error_code, it.topic_id.is_nil())).collect();
+        let found: Vec<_> = response
+            .topics
+            .iter()
+            .map(|it| (it.error_code, it.topic_id.is_nil()))
+            .collect();
         assert_eq!(
             (found, response.brokers.len()),
             (vec![(DENIED, true)], 1),
@@ -113,15 +150,30 @@ async fn metadata_neither_tells_nor_creates_without_the_right() {
 async fn only_the_allowed_part_of_a_produce_is_written() {
     let (node, mut admin, mut app) = start().await;
     let mut request = produce_request("secret", 0, batch(&["forged"]));
-    app.send(9, &ProduceRequest { acks: 0, ..request.clone() }).await;
-    request.topic_data.extend(produce_request("open", 0, batch(&["more"])).topic_data);
+    app.send(
+        9,
+        &ProduceRequest {
+            acks: 0,
+            ..request.clone()
+        },
+    )
+    .await;
+    request
+        .topic_data
+        .extend(produce_request("open", 0, batch(&["more"])).topic_data);
 
     let response = app.call(9, &request).await;
-    let found: Vec<_> =
-        response.responses.iter().map(|it| (it.name.as_str(), it.first_error())).collect();
+    let found: Vec<_> = response
+        .responses
+        .iter()
+        .map(|it| (it.name.as_str(), it.first_error()))
+        .collect();
     assert_eq!(found, [("open", None), ("secret", Some(DENIED))]);
     assert_eq!(
-        (admin.produce("open", 0, &["a"]).await, admin.produce("secret", 0, &["a"]).await),
+        (
+            admin.produce("open", 0, &["a"]).await,
+            admin.produce("secret", 0, &["a"]).await
+        ),
         (2, 1)
     );
 
@@ -139,8 +191,15 @@ async fn only_the_allowed_part_of_a_produce_is_written() {
 #[tokio::test]
 async fn a_fetch_session_serves_only_its_owner_and_only_while_it_may_read() {
     let (node, mut admin, mut app) = start().await;
-    let open = |topic| FetchRequest { session_epoch: 0, ..fetch_request(topic, 0, 0) };
-    let go_on = |session_id| FetchRequest { session_id, session_epoch: 1, ..Default::default() };
+    let open = |topic| FetchRequest {
+        session_epoch: 0,
+        ..fetch_request(topic, 0, 0)
+    };
+    let go_on = |session_id| FetchRequest {
+        session_id,
+        session_epoch: 1,
+        ..Default::default()
+    };
     let foreign = admin.call(12, &open("secret")).await.session_id;
     assert_eq!(
         app.call(12, &go_on(foreign)).await.error_code,
@@ -148,10 +207,16 @@ async fn a_fetch_session_serves_only_its_owner_and_only_while_it_may_read() {
     );
 
     let first = app.call(12, &open("open")).await;
-    assert_eq!(values(first.responses[0].partitions[0].records.as_ref()), ["open"]);
+    assert_eq!(
+        values(first.responses[0].partitions[0].records.as_ref()),
+        ["open"]
+    );
     node.set_rules(&[]).await;
     let second = app.call(12, &go_on(first.session_id)).await;
     let partition = &second.responses[0].partitions[0];
-    assert_eq!((partition.error_code, partition.high_watermark), (DENIED, -1));
+    assert_eq!(
+        (partition.error_code, partition.high_watermark),
+        (DENIED, -1)
+    );
     assert!(values(partition.records.as_ref()).is_empty());
 }

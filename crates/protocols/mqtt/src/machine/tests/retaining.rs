@@ -6,11 +6,21 @@ use super::*;
 fn a_deletion_outranks_an_older_message_that_another_partition_shows_later() {
     let mut retained = crate::machine::retained::RetainedStore::default();
     let mut changes = Changes::default();
-    for (number, timestamp, payload, count) in
-        [(0, 5, "", 0), (1, 4, "old", 0), (1, 5, "as old", 0), (1, 6, "new", 1)]
-    {
-        let message = Message { name: "a".into(), payload: payload.into(), ..Message::default() };
-        let partition = PartitionId { number, ..PARTITION };
+    for (number, timestamp, payload, count) in [
+        (0, 5, "", 0),
+        (1, 4, "old", 0),
+        (1, 5, "as old", 0),
+        (1, 6, "new", 1),
+    ] {
+        let message = Message {
+            name: "a".into(),
+            payload: payload.into(),
+            ..Message::default()
+        };
+        let partition = PartitionId {
+            number,
+            ..PARTITION
+        };
         let kept = RetainedMessage {
             partition,
             offset: timestamp,
@@ -26,14 +36,33 @@ fn a_deletion_outranks_an_older_message_that_another_partition_shows_later() {
 impl Lab {
     /// Scans the only record of a partition, unless the shard has passed it. The scan happens at `now_ms`.
     fn scan_one(&mut self, number: i32, timestamp: i64, payload: &'static str, now_ms: i64) {
-        let partition = PartitionId { number, ..PARTITION };
+        let partition = PartitionId {
+            number,
+            ..PARTITION
+        };
         let limits = self.limits;
-        let message = Message { name: "a".into(), payload: payload.into(), ..Message::default() };
-        let kept =
-            RetainedMessage { partition, offset: 0, timestamp, message, topic: Some("t".into()) };
-        let kept = Retainable { shard: 0, retained: kept, now_ms };
-        let records =
-            [ScannedRecord { offset: 0, name: "a".into(), retainable: Some(Box::new(kept)) }];
+        let message = Message {
+            name: "a".into(),
+            payload: payload.into(),
+            ..Message::default()
+        };
+        let kept = RetainedMessage {
+            partition,
+            offset: 0,
+            timestamp,
+            message,
+            topic: Some("t".into()),
+        };
+        let kept = Retainable {
+            shard: 0,
+            retained: kept,
+            now_ms,
+        };
+        let records = [ScannedRecord {
+            offset: 0,
+            name: "a".into(),
+            retainable: Some(Box::new(kept)),
+        }];
         self.step(|shard, changes| {
             if shard.next_scan_offset(partition).is_none() {
                 shard.start_scan(partition, 0, changes);
@@ -74,17 +103,30 @@ fn a_retained_message_names_its_topic_after_a_failover_and_on_another_node() {
     lab.step(|shard, changes| shard.rewind(PARTITION, 0, 1, changes));
     lab.fail_over();
 
-    let sent =
-        postcard::to_stdvec(&lab.ask(Request::wait_for_scan(Vec::new())).with_source_topics())
-            .unwrap();
-    assert!(matches!(postcard::from_bytes(&sent).unwrap(), Reply::Page(_)));
-    let sent = postcard::to_stdvec(&lab.ask(Request::Branches(String::new())).with_source_topics())
-        .unwrap();
-    let Reply::Branches(found, _) = postcard::from_bytes::<Reply>(&sent).unwrap().unwrap_envelope()
+    let sent = postcard::to_stdvec(
+        &lab.ask(Request::wait_for_scan(Vec::new()))
+            .with_source_topics(),
+    )
+    .unwrap();
+    assert!(matches!(
+        postcard::from_bytes(&sent).unwrap(),
+        Reply::Page(_)
+    ));
+    let sent = postcard::to_stdvec(
+        &lab.ask(Request::Branches(String::new()))
+            .with_source_topics(),
+    )
+    .unwrap();
+    let Reply::Branches(found, _) = postcard::from_bytes::<Reply>(&sent)
+        .unwrap()
+        .unwrap_envelope()
     else {
         panic!("no branches")
     };
-    assert_eq!(found[0].kept.as_ref().unwrap().0.topic.as_deref(), Some("t"));
+    assert_eq!(
+        found[0].kept.as_ref().unwrap().0.topic.as_deref(),
+        Some("t")
+    );
 }
 
 #[test]
@@ -114,17 +156,28 @@ fn retained_messages_survive_a_second_scan_and_a_full_shard_keeps_no_outdated_on
     assert_eq!(lab.retained("a/#"), ["a=x", "a/1=new"]);
     let barrier = vec![(PARTITION, 2)];
     assert!(matches!(
-        lab.ask(Request::Retained { filter: "a".into(), after: String::new(), barrier }),
+        lab.ask(Request::Retained {
+            filter: "a".into(),
+            after: String::new(),
+            barrier
+        }),
         Reply::Behind
     ));
     lab.scan(&log);
     let Reply::Branches(branches, false) = lab.ask(Request::Branches(String::new())) else {
         panic!("no branches")
     };
-    assert_eq!(Vec::from_iter(branches.iter().map(|it| &*it.path)), ["a", "a/", "ab"]);
+    assert_eq!(
+        Vec::from_iter(branches.iter().map(|it| &*it.path)),
+        ["a", "a/", "ab"]
+    );
 
     lab.limits.retained_bytes = 0;
-    log.extend([("a", Some("y")), ("ab", Some("longer")), ("b", Some("much longer than any"))]);
+    log.extend([
+        ("a", Some("y")),
+        ("ab", Some("longer")),
+        ("b", Some("much longer than any")),
+    ]);
     assert_eq!(lab.scan(&log), 2);
     assert_eq!(lab.retained("+"), ["a=y"]);
 }

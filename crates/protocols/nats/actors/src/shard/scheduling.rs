@@ -25,11 +25,15 @@ impl ActorShard {
         // If the service is no longer declared, all its waiting calls fail.
         let is_expired = |queued: &mut QueuedCall| {
             options.is_none_or(|options| {
-                queued.queued_at_ms.saturating_add_unsigned(options.timeout_ms) < turn.now_ms
+                queued
+                    .queued_at_ms
+                    .saturating_add_unsigned(options.timeout_ms)
+                    < turn.now_ms
             })
         };
-        for expired in Vec::from_iter(std::iter::from_fn(|| actor.mailbox.pop_front_if(is_expired)))
-        {
+        for expired in Vec::from_iter(std::iter::from_fn(|| {
+            actor.mailbox.pop_front_if(is_expired)
+        })) {
             self.fail_call(
                 &expired.call,
                 CallError::new(503, "The call has waited too long."),
@@ -42,7 +46,13 @@ impl ActorShard {
         {
             match (work, options) {
                 // The service is gone or no longer durable, and its reminders wait for a new declaration.
-                (Work::Reminder(reminder), None | Some(Keyed { is_durable: false, .. })) => {
+                (
+                    Work::Reminder(reminder),
+                    None
+                    | Some(Keyed {
+                        is_durable: false, ..
+                    }),
+                ) => {
                     actor.postpone_reminder(reminder, turn.now_ms, 5 * RETRY_MS);
                 }
                 (work, options) => {
@@ -62,12 +72,18 @@ impl ActorShard {
 
     /// Tells the limiter of concurrent reminders (stored timers of actors) that one has ended at its worker. The limiter frees the slot, and adapts the worker's limit to how much of its timeout the reminder took. Does nothing for a call.
     pub(super) fn release_window_slot(&mut self, running: &RunningWork, now_ms: i64) {
-        if let RunningWork { work: Work::Reminder(_), worker, started_at_ms, deadline_ms, .. } =
-            *running
+        if let RunningWork {
+            work: Work::Reminder(_),
+            worker,
+            started_at_ms,
+            deadline_ms,
+            ..
+        } = *running
         {
             let elapsed_ms = now_ms.abs_diff(started_at_ms);
             let timeout_ms = deadline_ms.abs_diff(started_at_ms);
-            self.reminder_windows.record_completion(worker, elapsed_ms, timeout_ms);
+            self.reminder_windows
+                .record_completion(worker, elapsed_ms, timeout_ms);
         }
     }
 
@@ -88,9 +104,14 @@ impl ActorShard {
 
     /// Chooses an actor's next work: the first call of its mailbox or a due reminder, whichever has waited longer.
     fn next_work(&self, id: &ActorId, actor: &mut Actor, turn: &Turn<'_>) -> Option<Work> {
-        let oldest_call_ms =
-            actor.mailbox.front().map_or(turn.now_ms + 1, |queued| queued.queued_at_ms);
-        match self.next_reminder(id, actor, turn).filter(|(due_ms, _)| *due_ms < oldest_call_ms) {
+        let oldest_call_ms = actor
+            .mailbox
+            .front()
+            .map_or(turn.now_ms + 1, |queued| queued.queued_at_ms);
+        match self
+            .next_reminder(id, actor, turn)
+            .filter(|(due_ms, _)| *due_ms < oldest_call_ms)
+        {
             Some((_, reminder)) => Some(Work::Reminder(reminder.clone())),
             None => actor.mailbox.pop_front().map(Work::Call),
         }
@@ -109,7 +130,11 @@ impl ActorShard {
                 .iter()
                 .find(|(name, _)| *name == reminder.name)
                 .map_or(i64::MIN, |(_, retry_ms)| *retry_ms);
-            reminder.due_ms.saturating_sub(turn.wall_ms).saturating_add(turn.now_ms).max(retry_ms)
+            reminder
+                .due_ms
+                .saturating_sub(turn.wall_ms)
+                .saturating_add(turn.now_ms)
+                .max(retry_ms)
         };
         self.store
             .states
@@ -132,7 +157,11 @@ impl ActorShard {
         turn: &mut Turn<'_>,
     ) {
         let is_durable = options.is_durable;
-        let dispatch = if is_durable { Dispatch::AfterCommit } else { Dispatch::Immediate };
+        let dispatch = if is_durable {
+            Dispatch::AfterCommit
+        } else {
+            Dispatch::Immediate
+        };
         if is_durable
             && let Work::Call(QueuedCall { call, .. }) = &work
             && let Some(call_key) = call.idempotency_key()
@@ -141,7 +170,9 @@ impl ActorShard {
                 return self.complete_call(call, reply, dispatch, &mut turn.effects);
             }
             if let Err(error) = turn.effects.ensure_within_limit(
-                self.store.reply_bytes.has_capacity(call.quota_owners(), turn.limits.stored_bytes),
+                self.store
+                    .reply_bytes
+                    .has_capacity(call.quota_owners(), turn.limits.stored_bytes),
                 CallError::new(
                     503,
                     "The stored replies take too much memory; see service.max.state.bytes.",
@@ -153,7 +184,8 @@ impl ActorShard {
 
         let current_worker = actor.activation.map(|activation| activation.worker);
         let Some(worker) =
-            turn.registry.choose_worker(work.subject(), current_worker, actor.avoided_worker)
+            turn.registry
+                .choose_worker(work.subject(), current_worker, actor.avoided_worker)
         else {
             return self.fail_work(
                 id,
@@ -178,18 +210,30 @@ impl ActorShard {
 
         // A ticket identifies this delivery. Its number follows the clock, so that it keeps rising if the shard is reloaded within a leader epoch.
         self.last_sequence = (self.last_sequence + 1).max(turn.wall_ms.saturating_mul(1_000));
-        let ticket = Ticket { leader_epoch: turn.leader_epoch, sequence: self.last_sequence };
-        let activation =
-            *actor.activation.get_or_insert(Activation { worker, epoch: ticket, is_durable });
+        let ticket = Ticket {
+            leader_epoch: turn.leader_epoch,
+            sequence: self.last_sequence,
+        };
+        let activation = *actor.activation.get_or_insert(Activation {
+            worker,
+            epoch: ticket,
+            is_durable,
+        });
         // The first ticket of an activation is its epoch, so this activation is new.
         if activation.epoch == ticket {
             self.stats_mut(id).live += 1;
-            turn.effects.add(dispatch, activation.notice(id, "activated"));
+            turn.effects
+                .add(dispatch, activation.notice(id, "activated"));
         }
 
-        let state = if is_durable { self.store.states.get(id) } else { None };
+        let state = if is_durable {
+            self.store.states.get(id)
+        } else {
+            None
+        };
         let message = work.to_worker_message(id, activation, state);
-        turn.effects.add(dispatch, Effect::Call(worker, ticket, message));
+        turn.effects
+            .add(dispatch, Effect::Call(worker, ticket, message));
         let deadline_ms = turn.now_ms.saturating_add_unsigned(options.timeout_ms);
         actor.running = Some(Box::new(RunningWork {
             work,
@@ -208,7 +252,9 @@ impl ActorShard {
         let due_ms = match &actor.running {
             Some(running) => Some(running.deadline_ms),
             None => {
-                let reminder_ms = self.next_reminder(&id, &actor, turn).map(|(due_ms, _)| due_ms);
+                let reminder_ms = self
+                    .next_reminder(&id, &actor, turn)
+                    .map(|(due_ms, _)| due_ms);
                 // The idle deadline ends the activation, and also the avoidance of a worker that has failed.
                 (actor.activation.is_some() || actor.avoided_worker.is_some())
                     .then_some(actor.idle_deadline_ms)
@@ -220,14 +266,22 @@ impl ActorShard {
 
         // A timer that is too early stays, so that most calls do not touch the timers.
         if due_ms.is_none_or(|due_ms| actor.timer_ms.is_none_or(|timer_ms| timer_ms > due_ms)) {
-            self.timers.reschedule(&id, std::mem::replace(&mut actor.timer_ms, due_ms), due_ms);
+            self.timers
+                .reschedule(&id, std::mem::replace(&mut actor.timer_ms, due_ms), due_ms);
         }
         if actor.mailbox.is_empty() {
             actor.mailbox.shrink_to_fit();
         }
 
-        let session = if due_ms.is_some() { actor.session } else { None };
-        let connections = [actor.activation.map(|activation| activation.worker), session];
+        let session = if due_ms.is_some() {
+            actor.session
+        } else {
+            None
+        };
+        let connections = [
+            actor.activation.map(|activation| activation.worker),
+            session,
+        ];
         self.update_connection_index(
             &id,
             std::mem::replace(&mut actor.indexed_connections, connections),
@@ -251,14 +305,19 @@ impl ActorShard {
             return;
         }
         for peer in before.into_iter().flatten() {
-            let Some(ids) = self.actors_by_connection.get_mut(&peer) else { continue };
+            let Some(ids) = self.actors_by_connection.get_mut(&peer) else {
+                continue;
+            };
             let was_listed = ids.remove(id);
             if was_listed && ids.is_empty() {
                 self.actors_by_connection.remove(&peer);
             }
         }
         for peer in after.into_iter().flatten() {
-            self.actors_by_connection.entry(peer).or_default().insert(id.clone());
+            self.actors_by_connection
+                .entry(peer)
+                .or_default()
+                .insert(id.clone());
         }
     }
 
@@ -286,7 +345,11 @@ impl ActorShard {
         if let Some(activation) = actor.activation.take() {
             self.stats_mut(id).live -= 1;
             effects.add(
-                if activation.is_durable { Dispatch::AfterCommit } else { Dispatch::Immediate },
+                if activation.is_durable {
+                    Dispatch::AfterCommit
+                } else {
+                    Dispatch::Immediate
+                },
                 activation.notice(id, "deactivated"),
             );
         }
@@ -314,7 +377,9 @@ impl ActorShard {
 
     /// Ends a call as failed, and sends the error to its caller if that expects a reply.
     pub(super) fn fail_call(&mut self, call: &Call, error: CallError, effects: &mut Effects) {
-        effects.immediate.extend(call.error_reply(error.code, error.text).map(Effect::Reply));
+        effects
+            .immediate
+            .extend(call.error_reply(error.code, error.text).map(Effect::Reply));
         self.record_call_end(call, CallOutcome::Failed);
     }
 
@@ -322,7 +387,9 @@ impl ActorShard {
     pub(super) fn complete_call(
         &mut self,
         call: &Call,
-        Reply { headers, payload, .. }: Reply,
+        Reply {
+            headers, payload, ..
+        }: Reply,
         dispatch: Dispatch,
         effects: &mut Effects,
     ) {
@@ -335,7 +402,12 @@ impl ActorShard {
             let subject = call.message.reply.clone();
             effects.add(
                 dispatch,
-                Effect::Reply(OwnedMessage { subject, reply: String::new(), headers, payload }),
+                Effect::Reply(OwnedMessage {
+                    subject,
+                    reply: String::new(),
+                    headers,
+                    payload,
+                }),
             );
         }
     }

@@ -19,9 +19,14 @@ fn a_user_has_a_share_of_the_actors_until_they_end() {
     stage.limits.actors = 100;
     let take = |stage: &mut Stage, user| {
         stage.caller.0 = user;
-        fill(stage, |stage, number| stage.call(&format!("a.{user}{number}"), "p"))
+        fill(stage, |stage, number| {
+            stage.call(&format!("a.{user}{number}"), "p")
+        })
     };
-    assert_eq!([take(&mut stage, "User:a"), take(&mut stage, "User:b")], [90, 9]);
+    assert_eq!(
+        [take(&mut stage, "User:a"), take(&mut stage, "User:b")],
+        [90, 9]
+    );
     (0..3).for_each(|_| stage.pass(3_600_000));
     assert_eq!(take(&mut stage, "User:b"), 90);
 }
@@ -35,9 +40,17 @@ fn a_user_leaves_room_in_the_mailboxes_of_its_service() {
         fill(&mut stage, |stage, number| {
             let subject = format!("a.{user}{number}");
             let actor = ActorId::for_call("a.*", Per::Key, &subject, peer(9)).unwrap();
-            let message =
-                OwnedMessage { subject, payload: payload.clone(), ..OwnedMessage::default() };
-            let call = Call { actor, caller: peer(9), principal: user.into(), message };
+            let message = OwnedMessage {
+                subject,
+                payload: payload.clone(),
+                ..OwnedMessage::default()
+            };
+            let call = Call {
+                actor,
+                caller: peer(9),
+                principal: user.into(),
+                message,
+            };
             stage.turn(|it, turn| it.enqueue_call(call, turn));
         })
     });
@@ -53,10 +66,15 @@ fn a_user_leaves_room_for_replies_also_after_a_restart() {
         let began = stage.now_ms;
         fill(&mut stage, |stage, number| {
             stage.call("a.k", &format!("{began}.{number}"));
-            std::mem::take(&mut stage.given).iter().for_each(|it| stage.count(it, &[]));
+            std::mem::take(&mut stage.given)
+                .iter()
+                .for_each(|it| stage.count(it, &[]));
         })
     });
-    assert!(taken[0] > 300 && taken[1] == 0 && taken[2] > 20, "{taken:?}");
+    assert!(
+        taken[0] > 300 && taken[1] == 0 && taken[2] > 20,
+        "{taken:?}"
+    );
 }
 
 #[test]

@@ -29,17 +29,27 @@ pub(crate) async fn filter_from_request(
     let fields = &call.request.fields;
     let from_heartbeat = heartbeat_filter(call, group, topic);
     let is_sql = fields.get("expressionType") == Some("SQL92");
-    let requested = Filter { is_sql, text: fields.get("subscription").unwrap_or_default().into() };
-    Ok(match from_heartbeat.filter(|(filter, _)| filter.text == requested.text) {
-        Some((filter, _)) => to_expression(&Filter { is_sql: is_sql || filter.is_sql, ..filter }),
-        // Go's push consumer calls every filter a list of tags. Without its heartbeat, ask the coordinator what the group's members have registered.
-        None if call.request.language == "GO" && !is_sql && may_be_sql(&requested.text) => {
-            let group_filters = Box::pin(fetch_group_filters(call, group, topic)).await?;
-            let matching = group_filters.iter().find(|filter| filter.text == requested.text);
-            to_expression(matching.ok_or_else(unknown_subscription_error)?)
-        }
-        None => to_expression(&requested),
-    })
+    let requested = Filter {
+        is_sql,
+        text: fields.get("subscription").unwrap_or_default().into(),
+    };
+    Ok(
+        match from_heartbeat.filter(|(filter, _)| filter.text == requested.text) {
+            Some((filter, _)) => to_expression(&Filter {
+                is_sql: is_sql || filter.is_sql,
+                ..filter
+            }),
+            // Go's push consumer calls every filter a list of tags. Without its heartbeat, ask the coordinator what the group's members have registered.
+            None if call.request.language == "GO" && !is_sql && may_be_sql(&requested.text) => {
+                let group_filters = Box::pin(fetch_group_filters(call, group, topic)).await?;
+                let matching = group_filters
+                    .iter()
+                    .find(|filter| filter.text == requested.text);
+                to_expression(matching.ok_or_else(unknown_subscription_error)?)
+            }
+            None => to_expression(&requested),
+        },
+    )
 }
 
 /// Returns the message filter (tags or SQL) of a pull that names only the version of its subscription. The filter comes from this connection's heartbeats, or else from the group's other members if they all agree.
@@ -83,7 +93,10 @@ pub(crate) async fn filter_from_subscription(
 fn heartbeat_filter(call: &Call, group: &str, topic: &str) -> Option<(Filter, i64)> {
     let state = call.client.state.lock();
     let membership = state.groups.get(group)?;
-    let (_, filter) = membership.filters.iter().find(|(name, _)| **name == *topic)?;
+    let (_, filter) = membership
+        .filters
+        .iter()
+        .find(|(name, _)| **name == *topic)?;
     let version = *membership.subscription_versions.get(topic)?;
     Some((filter.clone(), version))
 }
@@ -110,9 +123,16 @@ async fn wait_for_heartbeat_filter(
 async fn fetch_group_filters(call: &Call, group: &Arc<str>, topic: &str) -> Result<Vec<Filter>> {
     let response = call
         .agent
-        .call_coordinator(group, member_list::MemberListRequest::Filters, call.time_left())
+        .call_coordinator(
+            group,
+            member_list::MemberListRequest::Filters,
+            call.time_left(),
+        )
         .await?;
-    let of_topic = response.filters.into_iter().filter(|(name, _)| **name == *topic);
+    let of_topic = response
+        .filters
+        .into_iter()
+        .filter(|(name, _)| **name == *topic);
     Ok(of_topic.map(|(_, filter)| filter).collect())
 }
 
@@ -129,7 +149,10 @@ fn unknown_subscription_error() -> RemotingError {
 }
 
 fn to_expression(filter: &Filter) -> Expression {
-    Expression { kind: if filter.is_sql { 2 } else { 1 }, expression: filter.text.to_string() }
+    Expression {
+        kind: if filter.is_sql { 2 } else { 1 },
+        expression: filter.text.to_string(),
+    }
 }
 
 /// Handles CHECK_CLIENT_CONFIG: tells a consumer before it starts whether its message filter is valid.

@@ -26,7 +26,10 @@ pub(crate) fn update_group(call: &Call) -> Result<Frame> {
         consume_enable: Option<bool>,
     }
 
-    let Body { group_name, consume_enable } = call.parse_json_body()?;
+    let Body {
+        group_name,
+        consume_enable,
+    } = call.parse_json_body()?;
     call.authorized_group(&group_name, Action::Describe)?;
     Code::Illegal.ensure(
         consume_enable != Some(false),
@@ -61,7 +64,11 @@ pub(crate) async fn consumer_progress(call: &Call) -> Result<Frame> {
         None => {
             let filters = call
                 .agent
-                .call_coordinator(&group, member_list::MemberListRequest::Filters, call.time_left())
+                .call_coordinator(
+                    &group,
+                    member_list::MemberListRequest::Filters,
+                    call.time_left(),
+                )
                 .await?
                 .filters;
             let subscribed = filters.iter().map(|(topic, _)| &**topic);
@@ -79,15 +86,19 @@ pub(crate) async fn consumer_progress(call: &Call) -> Result<Frame> {
     let topics: Vec<_> = topic_names
         .iter()
         .filter_map(|name| {
-            call.authorized_topic(name, Action::Describe).ok().filter(|topic| topic.image.is_some())
+            call.authorized_topic(name, Action::Describe)
+                .ok()
+                .filter(|topic| topic.image.is_some())
         })
         .collect();
 
     for topic in &topics {
         let row = |topic_partition: TopicAndPartition| async move {
             let range = bounds_or_empty(call, topic, &topic_partition).await?;
-            let commit =
-                committed.get(&client::TopicPartition::new(&*topic_partition.0, topic_partition.1));
+            let commit = committed.get(&client::TopicPartition::new(
+                &*topic_partition.0,
+                topic_partition.1,
+            ));
             let offset = commit.and_then(|commit| commit.0).unwrap_or(range.start);
             let time = timestamp_before_offset(call, &topic_partition, offset).await;
             Ok((
@@ -107,7 +118,11 @@ pub(crate) async fn consumer_connections(call: &Call) -> Result<Frame> {
     let group = call.authorized_group(call.required_field("consumerGroup")?, Action::Describe)?;
     let members = call
         .agent
-        .call_coordinator(&group, member_list::MemberListRequest::Members, call.time_left())
+        .call_coordinator(
+            &group,
+            member_list::MemberListRequest::Members,
+            call.time_left(),
+        )
         .await?
         .members;
 
@@ -147,7 +162,11 @@ pub(crate) async fn consumer_connections(call: &Call) -> Result<Frame> {
 
     let filters = call
         .agent
-        .call_coordinator(&group, member_list::MemberListRequest::Filters, call.time_left())
+        .call_coordinator(
+            &group,
+            member_list::MemberListRequest::Filters,
+            call.time_left(),
+        )
         .await?
         .filters;
     let subscriptions = filters.iter().map(|(topic, filter)| {
@@ -156,7 +175,10 @@ let kind = if filter.is_sql { "SQL92" } else { "TAG" };
         let tags: Vec<_> = filter.text.split("||").map(str::trim).filter(|tag| !filter.is_sql && !matches!(*tag, "" | "*")).collect();
         (topic.clone(), json!({"expressionType": kind, "subString": filter.text, "tagsSet": tags, "topic": topic}))
     });
-    body.insert("subscriptionTable".to_owned(), subscriptions.collect::<Map<_, _>>().into());
+    body.insert(
+        "subscriptionTable".to_owned(),
+        subscriptions.collect::<Map<_, _>>().into(),
+    );
     body.insert("connectionSet".to_owned(), connections.into());
     Ok(Frame::with_body(serde_json::Value::from(body)))
 }
@@ -168,8 +190,16 @@ pub(crate) async fn groups_of_topic(call: &Call) -> Result<Frame> {
     let groups = cluster_stats
         .groups
         .iter()
-        .filter(|group| group.topics.iter().any(|group_topic| group_topic.0 == topic.name))
-        .filter(|group| call.agent.is_allowed(Action::Describe, Resource::group(&group.name)));
+        .filter(|group| {
+            group
+                .topics
+                .iter()
+                .any(|group_topic| group_topic.0 == topic.name)
+        })
+        .filter(|group| {
+            call.agent
+                .is_allowed(Action::Describe, Resource::group(&group.name))
+        });
     Ok(Frame::with_body(
         json!({"groupList": groups.map(|group| to_client_name(&group.name)).collect::<Vec<_>>()}),
     ))
@@ -181,13 +211,16 @@ pub(crate) async fn reset_offsets(call: &Call) -> Result<Frame> {
     let topic = &call.authorized_topic(call.required_field("topic")?, Action::Read)?;
     let topic_id = topic.require_image()?.id.0.into_bytes();
     let timestamp = call.parse_field::<i64>("timestamp")?;
-    let requested_offset =
-        call.parse_optional_field::<i64>("offset")?.filter(|offset| *offset >= 0);
-    let partitions =
-        match call.parse_optional_field::<i32>("queueId")?.filter(|queue_id| *queue_id >= 0) {
-            Some(queue) => vec![topic.partition(queue)?],
-            None => topic.partitions()?,
-        };
+    let requested_offset = call
+        .parse_optional_field::<i64>("offset")?
+        .filter(|offset| *offset >= 0);
+    let partitions = match call
+        .parse_optional_field::<i32>("queueId")?
+        .filter(|queue_id| *queue_id >= 0)
+    {
+        Some(queue) => vec![topic.partition(queue)?],
+        None => topic.partitions()?,
+    };
     let may_move_forward =
         requested_offset.is_some() || call.request.fields.get("isForce") != Some("false");
     let commit_for = |queue: TopicAndPartition| async move {
@@ -197,7 +230,11 @@ pub(crate) async fn reset_offsets(call: &Call) -> Result<Frame> {
                 .ensure(offset <= end, format_args!("the queue ends at {end}"))
                 .map(|()| offset)?,
             None if timestamp < 0 => end,
-            None => call.agent.offset_for_timestamp(&queue, timestamp, call.time_left()).await?,
+            None => {
+                call.agent
+                    .offset_for_timestamp(&queue, timestamp, call.time_left())
+                    .await?
+            }
         };
 
         if !may_move_forward {
@@ -208,7 +245,11 @@ pub(crate) async fn reset_offsets(call: &Call) -> Result<Frame> {
                     .unwrap_or(offset),
             );
         }
-        Ok(Commit { queue, topic_id, offset })
+        Ok(Commit {
+            queue,
+            topic_id,
+            offset,
+        })
     };
 
     let commits =
@@ -221,6 +262,8 @@ pub(crate) async fn reset_offsets(call: &Call) -> Result<Frame> {
     }
     Ok(Frame::with_body(offset_table(
         call,
-        commits.into_iter().map(|commit| (commit.queue, commit.offset.into())),
+        commits
+            .into_iter()
+            .map(|commit| (commit.queue, commit.offset.into())),
     )))
 }

@@ -41,7 +41,11 @@ struct LockRequest {
 impl LockRequest {
     /// Parses and checks the body of a request about queue locks. Leaves out the queues that are invalid or that the caller may not read.
     fn parse(call: &Call) -> Result<LockRequest> {
-        let Body { consumer_group, client_id, mq_set } = call.parse_json_body()?;
+        let Body {
+            consumer_group,
+            client_id,
+            mq_set,
+        } = call.parse_json_body()?;
         let group = call.authorized_group(&consumer_group, Action::Read)?;
         Code::Illegal.ensure(
             (1..=ID_BYTES_MAX).contains(&client_id.len()),
@@ -60,12 +64,19 @@ impl LockRequest {
         Ok(LockRequest {
             group,
             client_id,
-            queues: mq_set.into_iter().flatten().filter_map(resolve_queue).collect(),
+            queues: mq_set
+                .into_iter()
+                .flatten()
+                .filter_map(resolve_queue)
+                .collect(),
         })
     }
 
     fn partitions(&self) -> Vec<TopicAndPartition> {
-        self.queues.iter().map(|(topic_partition, _)| topic_partition.clone()).collect()
+        self.queues
+            .iter()
+            .map(|(topic_partition, _)| topic_partition.clone())
+            .collect()
     }
 }
 
@@ -101,6 +112,8 @@ pub(crate) async fn unlock_queues(call: &Call) -> Result<Frame> {
     offsets::flush_for_group(call, &request.group).await?;
     let unlock_call =
         member_list::MemberListRequest::Unlock(request.client_id.clone(), request.partitions());
-    call.agent.call_coordinator(&request.group, unlock_call, call.time_left()).await?;
+    call.agent
+        .call_coordinator(&request.group, unlock_call, call.time_left())
+        .await?;
     Ok(Frame::default())
 }

@@ -72,7 +72,10 @@ pub(crate) struct Subscription {
 impl Subscription {
     pub(crate) fn filter(&self) -> Filter {
         let is_sql = self.expression_type.as_deref() == Some("SQL92");
-        Filter { is_sql, text: self.sub_string.clone().unwrap_or_else(|| "*".into()) }
+        Filter {
+            is_sql,
+            text: self.sub_string.clone().unwrap_or_else(|| "*".into()),
+        }
     }
 }
 
@@ -80,15 +83,24 @@ impl Subscription {
 ///
 /// Returns the broker's name of each consumer group or its error, so that a rejected group does not harm the others.
 pub(crate) fn record_heartbeat(call: &Call) -> Result<Vec<Result<Arc<str>>>> {
-    let Heartbeat { client_id, producer_data_set, consumer_data_set } = call.parse_json_body()?;
+    let Heartbeat {
+        client_id,
+        producer_data_set,
+        consumer_data_set,
+    } = call.parse_json_body()?;
     let is_valid_id =
         (1..=ID_BYTES_MAX).contains(&client_id.len()) && !client_id.contains(char::is_control);
-    Code::Illegal
-        .ensure(is_valid_id, "the client id is missing, too long, or has control characters")?;
-    for group in
-        producer_data_set.iter().flatten().filter(|group| group.group_name.len() <= ID_BYTES_MAX)
+    Code::Illegal.ensure(
+        is_valid_id,
+        "the client id is missing, too long, or has control characters",
+    )?;
+    for group in producer_data_set
+        .iter()
+        .flatten()
+        .filter(|group| group.group_name.len() <= ID_BYTES_MAX)
     {
-        call.client.register_producer(&call.agent, &group.group_name, CheckerSupport::Unknown)?;
+        call.client
+            .register_producer(&call.agent, &group.group_name, CheckerSupport::Unknown)?;
     }
 
     let mut groups: Vec<_> = consumer_data_set
@@ -115,7 +127,10 @@ fn record_membership(call: &Call, client_id: &Arc<str>, data: &Group) -> Result<
         else {
             continue;
         };
-        if versions.insert(topic.clone(), subscription.sub_version).is_none() {
+        if versions
+            .insert(topic.clone(), subscription.sub_version)
+            .is_none()
+        {
             filters.push((topic, subscription.filter()));
         }
     }
@@ -130,8 +145,11 @@ fn record_membership(call: &Call, client_id: &Arc<str>, data: &Group) -> Result<
         "CONSUME_PASSIVELY",
         &["CONSUME_ACTIVELY"],
     );
-    let model =
-        normalize_enum_value(data.message_model.as_deref(), "CLUSTERING", &["BROADCASTING"]);
+    let model = normalize_enum_value(
+        data.message_model.as_deref(),
+        "CLUSTERING",
+        &["BROADCASTING"],
+    );
     // The coordinator stores this text only for mqadmin's `consumerConnection`.
     let profile = format!(
         "{} {} {} {consume_type} {model} {start}",
@@ -146,8 +164,10 @@ fn record_membership(call: &Call, client_id: &Arc<str>, data: &Group) -> Result<
         profile: profile.into(),
     };
 
-    let filter_bytes: usize =
-        filters.iter().map(|(topic, filter)| topic.len() + filter.text.len() + 128).sum();
+    let filter_bytes: usize = filters
+        .iter()
+        .map(|(topic, filter)| topic.len() + filter.text.len() + 128)
+        .sum();
     let reservation = client.reserve_state(&call.agent, 2 * ITEM_BYTES + filter_bytes)?;
     let agent = call.agent.clone();
     let now = client.registry.now();
@@ -166,7 +186,9 @@ fn record_membership(call: &Call, client_id: &Arc<str>, data: &Group) -> Result<
         }
         Entry::Vacant(vacant) => {
             let client_group_name = data.group_name.clone();
-            let _registry_entry = client.registry.register(client, Role::Consumer(group.clone()));
+            let _registry_entry = client
+                .registry
+                .register(client, Role::Consumer(group.clone()));
             vacant.insert(Membership {
                 agent,
                 client_group_name,
@@ -192,7 +214,11 @@ fn normalize_enum_value(
     others: &[&'static str],
 ) -> &'static str {
     let Some(value) = value else { return default };
-    others.iter().copied().find(|word| value.eq_ignore_ascii_case(word)).unwrap_or(default)
+    others
+        .iter()
+        .copied()
+        .find(|word| value.eq_ignore_ascii_case(word))
+        .unwrap_or(default)
 }
 
 /// Registers the client at the coordinator of each group in its heartbeat, and then responds. One group's error does not stop the others, and the first error is returned.
@@ -201,11 +227,22 @@ pub(crate) async fn complete_heartbeat(
     groups: Vec<Result<Arc<str>>>,
 ) -> Result<Frame> {
     let joins = groups.into_iter().map(|group| async {
-        join_group(&call.client, &group?, JoinReason::ClientRequest, call.time_left()).await
+        join_group(
+            &call.client,
+            &group?,
+            JoinReason::ClientRequest,
+            call.time_left(),
+        )
+        .await
     });
-    let outcomes: Vec<_> =
-        stream::iter(joins.collect::<Vec<_>>()).buffered(PARALLEL_MAX).collect().await;
-    outcomes.into_iter().collect::<Result<()>>().map(|()| Frame::default())
+    let outcomes: Vec<_> = stream::iter(joins.collect::<Vec<_>>())
+        .buffered(PARALLEL_MAX)
+        .collect()
+        .await;
+    outcomes
+        .into_iter()
+        .collect::<Result<()>>()
+        .map(|()| Frame::default())
 }
 
 /// Registers or renews a client at its group's coordinator, and tells the client to rebalance if the members have changed. Does nothing if the client has left the group.
@@ -220,7 +257,11 @@ async fn join_group(
         return Ok(());
     };
     let response = agent
-        .call_coordinator(group, member_list::MemberListRequest::Register(request), timeout)
+        .call_coordinator(
+            group,
+            member_list::MemberListRequest::Register(request),
+            timeout,
+        )
         .await?;
     client.notify_if_members_changed(group, response.fingerprint);
     Ok(())
@@ -238,7 +279,9 @@ fn build_join_request(
     let mut queues = BTreeMap::<Arc<str>, Vec<i32>>::new();
     let exists = |topic: &str, queue: i32| {
         let image = client.registry.gateway.image();
-        image.topic(topic).is_some_and(|topic| topic.partition(queue).is_some())
+        image
+            .topic(topic)
+            .is_some_and(|topic| topic.partition(queue).is_some())
     };
     for ((cursor_group, (topic, queue)), cursor) in &state.cursors {
         let is_reading = cursor
@@ -272,15 +315,21 @@ pub(crate) async fn renew_memberships(client: Arc<Client>) {
     let auth = client.registry.gateway.guard();
     let (expired, groups): (Vec<_>, Vec<_>) = {
         let state = &mut *client.state.lock();
-        state.producers.retain(|_, producer| now < producer.last_heartbeat + SILENCE_MAX);
+        state
+            .producers
+            .retain(|_, producer| now < producer.last_heartbeat + SILENCE_MAX);
         state.cursors.retain(|_, cursor| {
-            cursor.read_ahead.take_if(|read_ahead| !read_ahead.is_fresh(now));
+            cursor
+                .read_ahead
+                .take_if(|read_ahead| !read_ahead.is_fresh(now));
             now < cursor.last_used_at + SILENCE_MAX
         });
 
         let groups_with_cursors: HashSet<_> =
             state.cursors.keys().map(|(group, _)| group).collect();
-        state.reader_entries.retain(|group, _| groups_with_cursors.contains(group));
+        state
+            .reader_entries
+            .retain(|group, _| groups_with_cursors.contains(group));
 
         let expired = state
             .groups
@@ -299,12 +348,19 @@ pub(crate) async fn renew_memberships(client: Arc<Client>) {
     let renew = |group| async move {
         drop(join_group(client, &group, JoinReason::Renewal, RENEWAL_PERIOD / 4).await);
     };
-    stream::iter(groups).for_each_concurrent(PARALLEL_MAX, renew).await;
+    stream::iter(groups)
+        .for_each_concurrent(PARALLEL_MAX, renew)
+        .await;
 }
 
 /// Removes a client from a producer group, a consumer group or both. Flushes a consumer's offsets first, for the next owner of its partitions.
 pub(crate) async fn unregister_client(call: &Call) -> Result<Frame> {
-    let field = |name| call.request.fields.get(name).filter(|value| !value.is_empty());
+    let field = |name| {
+        call.request
+            .fields
+            .get(name)
+            .filter(|value| !value.is_empty())
+    };
     if let Some(group) = field("producerGroup") {
         call.client.state.lock().producers.remove(group);
     }
@@ -313,7 +369,12 @@ pub(crate) async fn unregister_client(call: &Call) -> Result<Frame> {
         let group = to_broker_group_name(group)?;
         let flush_result = offsets::flush_for_group(call, &group).await;
         let membership = call.client.state.lock().groups.remove_entry(&*group);
-        send_leave_requests(&call.client, membership.into_iter().collect(), call.time_left()).await;
+        send_leave_requests(
+            &call.client,
+            membership.into_iter().collect(),
+            call.time_left(),
+        )
+        .await;
         // The client leaves even if the flush has failed. Its unflushed cursors then stay for another try.
         flush_result?;
         call.client
@@ -355,8 +416,13 @@ async fn send_leave_requests(
 /// A client that is missing from the list drops its queues. After an error or a timeout it keeps them.
 pub(crate) async fn list_members(call: &Call) -> Result<Frame> {
     let group = call.authorized_group(call.required_field("consumerGroup")?, Action::Describe)?;
-    let caller_id =
-        call.client.state.lock().groups.get(&group).map(|membership| membership.member.id.clone());
+    let caller_id = call
+        .client
+        .state
+        .lock()
+        .groups
+        .get(&group)
+        .map(|membership| membership.member.id.clone());
     let fetch_members = || {
         call.agent.call_coordinator(
             &group,
@@ -367,7 +433,13 @@ pub(crate) async fn list_members(call: &Call) -> Result<Frame> {
 
     let mut members = fetch_members().await?.members;
     if caller_id.is_some_and(|id| members.iter().all(|member| member.id != id)) {
-        join_group(&call.client, &group, JoinReason::ClientRequest, call.time_left()).await?;
+        join_group(
+            &call.client,
+            &group,
+            JoinReason::ClientRequest,
+            call.time_left(),
+        )
+        .await?;
         members = fetch_members().await?.members;
     }
 

@@ -28,7 +28,12 @@ async fn read_first_from(
         filter: Expression::default(),
         wait: Duration::ZERO,
     };
-    Ok(call.agent.pull_queue(pull, call.time_left()).await?.messages.pop())
+    Ok(call
+        .agent
+        .pull_queue(pull, call.time_left())
+        .await?
+        .messages
+        .pop())
 }
 
 /// Reads the message at exactly this offset. `None` if no visible message is there.
@@ -50,7 +55,10 @@ pub(crate) async fn timestamp_before_offset(
 ) -> i64 {
     /// How far back each read starts. The marker of a delayed message or of a commit may lie between the message and the offset.
     const LOOKBACK_DISTANCES: [i64; 2] = [1, 3];
-    if call.agent.is_allowed(Action::Read, broker::access::Resource::topic(&topic_partition.0)) {
+    if call.agent.is_allowed(
+        Action::Read,
+        broker::access::Resource::topic(&topic_partition.0),
+    ) {
         for start_offset in LOOKBACK_DISTANCES.map(|step| (offset - step).max(0)) {
             if let Ok(Some(message)) = read_first_from(call, topic_partition, start_offset).await
                 && message.offset < offset
@@ -68,7 +76,9 @@ pub(crate) async fn query_messages(call: &Call) -> Result<Frame> {
     let key = call.required_field("key")?;
     let topic = call.authorized_topic(client_topic, Action::Read)?;
     let fields = &call.request.fields;
-    let count = call.parse_field::<usize>("maxNum")?.clamp(1, QUERY_MESSAGES_MAX);
+    let count = call
+        .parse_field::<usize>("maxNum")?
+        .clamp(1, QUERY_MESSAGES_MAX);
     let query = match (fields.get("_UNIQUE_KEY_QUERY"), fields.get("indexType")) {
         // Clients guess the time from the id, and often guess wrong.
         (Some("true"), _) | (_, Some("U")) => {
@@ -84,7 +94,10 @@ pub(crate) async fn query_messages(call: &Call) -> Result<Frame> {
         }
     };
 
-    let result = call.agent.search(topic.require_image()?, &query, call.time_left()).await?;
+    let result = call
+        .agent
+        .search(topic.require_image()?, &query, call.time_left())
+        .await?;
     // An incomplete search must not be reported as "no such message".
     Code::Failed.ensure(
         result.is_complete || !result.messages.is_empty(),
@@ -94,7 +107,10 @@ pub(crate) async fn query_messages(call: &Call) -> Result<Frame> {
 
     let frame = messages_response(call, &topic.name, client_topic, &result.messages).await?;
     Ok(frame
-        .with("indexLastUpdateTimestamp", call.gateway().env().clock.wall_ms())
+        .with(
+            "indexLastUpdateTimestamp",
+            call.gateway().env().clock.wall_ms(),
+        )
         .with("indexLastUpdatePhyoffset", 0))
 }
 
@@ -133,6 +149,12 @@ async fn messages_response(
         is_dead_letter_topic: call.is_dead_letter_topic(topic),
     }
     .encode(messages, FRAME_BYTES_MAX / 4);
-    let response = call.client.hold_until_writable(Frame { body, ..Frame::default() }).await;
+    let response = call
+        .client
+        .hold_until_writable(Frame {
+            body,
+            ..Frame::default()
+        })
+        .await;
     response.ok_or_else(|| Code::Busy.with_message("the connection has too many unread answers"))
 }

@@ -32,19 +32,26 @@ pub(crate) async fn bounds_or_empty(
     topic_partition: &TopicAndPartition,
 ) -> Result<PartitionBounds> {
     match topic.image {
-        Some(_) => Ok(call.agent.partition_bounds(topic_partition, call.time_left()).await?),
+        Some(_) => Ok(call
+            .agent
+            .partition_bounds(topic_partition, call.time_left())
+            .await?),
         None => Ok(PartitionBounds::default()),
     }
 }
 
 pub(crate) async fn min_offset(call: &Call) -> Result<Frame> {
     let (topic, topic_partition) = call.authorized_partition(Action::Describe)?;
-    Ok(offset_response(bounds_or_empty(call, &topic, &topic_partition).await?.start))
+    Ok(offset_response(
+        bounds_or_empty(call, &topic, &topic_partition).await?.start,
+    ))
 }
 
 pub(crate) async fn max_offset(call: &Call) -> Result<Frame> {
     let (topic, topic_partition) = call.authorized_partition(Action::Describe)?;
-    Ok(offset_response(bounds_or_empty(call, &topic, &topic_partition).await?.end))
+    Ok(offset_response(
+        bounds_or_empty(call, &topic, &topic_partition).await?.end,
+    ))
 }
 
 /// Responds with a partition's first offset at or after a timestamp. For a retry topic that does not exist yet, that is 0.
@@ -52,7 +59,9 @@ pub(crate) async fn offset_for_timestamp(call: &Call) -> Result<Frame> {
     let (topic, topic_partition) = call.authorized_partition(Action::Describe)?;
     let timestamp = call.parse_field("timestamp")?;
     Ok(offset_response(if topic.image.is_some() {
-        call.agent.offset_for_timestamp(&topic_partition, timestamp, call.time_left()).await?
+        call.agent
+            .offset_for_timestamp(&topic_partition, timestamp, call.time_left())
+            .await?
     } else {
         0
     }))
@@ -72,13 +81,21 @@ pub(crate) async fn query_committed_offset(call: &Call) -> Result<Frame> {
     let starts_from_timestamp = {
         let mut state = call.client.state.lock();
         // The client learns of an offset reset from this response.
-        if let Some(cursor) = state.cursors.get_mut(&(group.clone(), topic_partition.clone())) {
+        if let Some(cursor) = state
+            .cursors
+            .get_mut(&(group.clone(), topic_partition.clone()))
+        {
             cursor.pending_reset = None;
         }
-        state.groups.get(&group).is_some_and(|membership| membership.starts_from_timestamp)
+        state
+            .groups
+            .get(&group)
+            .is_some_and(|membership| membership.starts_from_timestamp)
     };
-    if let Some(offset) =
-        call.agent.committed_pull_offset(&group, topic_partition.clone(), call.time_left()).await?
+    if let Some(offset) = call
+        .agent
+        .committed_pull_offset(&group, topic_partition.clone(), call.time_left())
+        .await?
     {
         return Ok(offset_response(offset));
     }
@@ -101,19 +118,28 @@ pub(crate) fn buffer_commit(call: &Call) -> Result<()> {
     let (_, topic_partition) = call.authorized_partition(Action::Read)?;
     let offset = call.parse_field("commitOffset")?;
     call.agent.authorize_pull(&group, &topic_partition.0)?;
-    call.client.with_cursor(&call.agent, &group, &topic_partition, |cursor| cursor.commit(offset))
+    call.client
+        .with_cursor(&call.agent, &group, &topic_partition, |cursor| {
+            cursor.commit(offset)
+        })
 }
 
 /// Responds to a commit once it is flushed to the coordinator.
 pub(crate) async fn complete_commit(call: &Call) -> Result<Frame> {
-    flush_for_group(call, &to_broker_group_name(call.required_field("consumerGroup")?)?)
-        .await
-        .map(|()| Frame::default())
+    flush_for_group(
+        call,
+        &to_broker_group_name(call.required_field("consumerGroup")?)?,
+    )
+    .await
+    .map(|()| Frame::default())
 }
 
 /// Flushes all offset commits that a connection has buffered. Fails only if those of `group` were not stored.
 pub(crate) async fn flush_for_group(call: &Call, group: &str) -> Result<()> {
-    flush_commits(&call.client, call.time_left()).await.remove(group).map_or(Ok(()), Err)
+    flush_commits(&call.client, call.time_left())
+        .await
+        .remove(group)
+        .map_or(Ok(()), Err)
 }
 
 /// Sends the offset commits that a connection has buffered to their coordinators, and returns the errors by group. After a transient error, the offsets stay buffered. Commits that may predate a log truncation are dropped.
@@ -123,10 +149,21 @@ pub(crate) async fn flush_commits(
 ) -> HashMap<Arc<str>, RemotingError> {
     let deadline = client.registry.now() + timeout;
     let mut failures = HashMap::new();
-    for (group, UnflushedOffsets { agent, commits: buffered }) in take_unflushed(client) {
+    for (
+        group,
+        UnflushedOffsets {
+            agent,
+            commits: buffered,
+        },
+    ) in take_unflushed(client)
+    {
         let mut valid_commits = Vec::with_capacity(buffered.len());
         for commit in buffered {
-            if Box::pin(may_predate_truncation(client, &agent, &group, &commit, timeout)).await {
+            if Box::pin(may_predate_truncation(
+                client, &agent, &group, &commit, timeout,
+            ))
+            .await
+            {
                 failures.insert(
                     group.clone(),
                     Code::Busy.with_message("the queue was recovered; pull from it first"),
@@ -156,7 +193,10 @@ pub(crate) async fn flush_commits(
 fn mark_unflushed(client: &Client, group: &Arc<str>, commits: &[Commit]) {
     let mut state = client.state.lock();
     for commit in commits {
-        if let Some(cursor) = state.cursors.get_mut(&(group.clone(), commit.queue.clone())) {
+        if let Some(cursor) = state
+            .cursors
+            .get_mut(&(group.clone(), commit.queue.clone()))
+        {
             cursor.is_flushed = false;
         }
     }
@@ -196,12 +236,17 @@ async fn may_predate_truncation(
     let Ok(truncations) = truncation_offsets(agent, &topic, *partition_index).await else {
         return true;
     };
-    let Ok(stored_offset) = agent.committed_pull_offset(group, queue.clone(), timeout).await else {
+    let Ok(stored_offset) = agent
+        .committed_pull_offset(group, queue.clone(), timeout)
+        .await
+    else {
         return true;
     };
     // The commit is suspect if it would move the group's stored offset past a point of truncation.
     stored_offset.is_some_and(|stored_offset| {
-        truncations.iter().any(|truncation| (stored_offset..*offset).contains(truncation))
+        truncations
+            .iter()
+            .any(|truncation| (stored_offset..*offset).contains(truncation))
     })
 }
 
@@ -218,8 +263,12 @@ pub(super) async fn truncation_offsets(
         .and_then(|partition| partition.election_state.assumed_offset_epoch())
         .map_or(epoch_before_last, |epoch| epoch.0);
     Ok([
-        agent.end_offset_for_epoch(topic, partition_index, epoch_before_first).await?,
-        agent.end_offset_for_epoch(topic, partition_index, epoch_before_last).await?,
+        agent
+            .end_offset_for_epoch(topic, partition_index, epoch_before_first)
+            .await?,
+        agent
+            .end_offset_for_epoch(topic, partition_index, epoch_before_last)
+            .await?,
     ])
 }
 
@@ -244,14 +293,23 @@ fn take_unflushed(client: &Client) -> HashMap<Arc<str>, UnflushedOffsets> {
         }
         cursor.is_flushed = true;
 
-        let Some(topic) = cursor.topic_id.and_then(|id| image.topic_by_id(id)) else { continue };
-        let Some(offset) = cursor.committed else { continue };
-        let commit =
-            Commit { queue: topic_partition.clone(), topic_id: topic.id.0.into_bytes(), offset };
-        let unflushed = groups.entry(group.clone()).or_insert_with(|| UnflushedOffsets {
-            agent: cursor.agent.clone(),
-            commits: Vec::new(),
-        });
+        let Some(topic) = cursor.topic_id.and_then(|id| image.topic_by_id(id)) else {
+            continue;
+        };
+        let Some(offset) = cursor.committed else {
+            continue;
+        };
+        let commit = Commit {
+            queue: topic_partition.clone(),
+            topic_id: topic.id.0.into_bytes(),
+            offset,
+        };
+        let unflushed = groups
+            .entry(group.clone())
+            .or_insert_with(|| UnflushedOffsets {
+                agent: cursor.agent.clone(),
+                commits: Vec::new(),
+            });
         unflushed.commits.push(commit);
     }
     groups

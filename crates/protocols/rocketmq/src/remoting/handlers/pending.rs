@@ -25,12 +25,20 @@ pub(crate) async fn store_half_message(
     let deferral = Deferral::Half { check_after_ms };
     let offset = call
         .agent
-        .send(&topic, partition, message.batch.clone(), deferral, call.time_left())
+        .send(
+            &topic,
+            partition,
+            message.batch.clone(),
+            deferral,
+            call.time_left(),
+        )
         .await?;
     let message_id =
         find_property(SendField::PROPERTIES.value(call), "UNIQ_KEY").unwrap_or_default();
-    Ok(send_response(call, message, partition, offset)
-        .with("transactionId", transaction_id(&topic.name, partition, offset, message_id)))
+    Ok(send_response(call, message, partition, offset).with(
+        "transactionId",
+        transaction_id(&topic.name, partition, offset, message_id),
+    ))
 }
 
 /// Commits or rolls back the half (uncommitted) message that a transaction id names. The request is one-way: if it is lost, the broker's next transaction check asks the producer again.
@@ -47,8 +55,14 @@ pub(crate) async fn end_transaction(call: &Call) -> Result<Frame> {
                 .await
         }
         ROLLBACK => {
-            resolve_pending_message(call, topic, &handle, ProducerDecision::Rollback, "rolled back")
-                .await
+            resolve_pending_message(
+                call,
+                topic,
+                &handle,
+                ProducerDecision::Rollback,
+                "rolled back",
+            )
+            .await
         }
         // The producer does not know yet, and is asked again.
         _ => Ok(Frame::default()),
@@ -86,8 +100,15 @@ async fn resolve_pending_message(
     decision: ProducerDecision,
     event: &'static str,
 ) -> Result<Frame> {
-    let PendingMessageHandle { partition, offset, message_id, .. } = *handle;
-    let topic_partition = call.authorized_topic(topic, Action::Write)?.partition(partition)?;
+    let PendingMessageHandle {
+        partition,
+        offset,
+        message_id,
+        ..
+    } = *handle;
+    let topic_partition = call
+        .authorized_topic(topic, Action::Write)?
+        .partition(partition)?;
     call.agent
         .resolve_pending_message(
             topic_partition.clone(),

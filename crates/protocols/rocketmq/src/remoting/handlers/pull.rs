@@ -58,20 +58,25 @@ pub(crate) fn validate(call: &Call) -> Result<ValidatedPull> {
     let commit_offset = call.parse_optional_field::<i64>("commitOffset")?;
     call.agent.authorize_pull(&group, &topic_partition.0)?;
 
-    call.client.with_cursor(&call.agent, &group, &topic_partition, |cursor| {
-        // `with_cursor` has just set `last_used_at` to the current time.
-        cursor.last_pull_at = Some(cursor.last_used_at);
-        if flag & FLAG_COMMIT != 0
-            && let Some(commit_offset) = commit_offset
-            && cursor.committed != Some(commit_offset)
-        {
-            cursor.commit(commit_offset);
-        }
-    })?;
+    call.client
+        .with_cursor(&call.agent, &group, &topic_partition, |cursor| {
+            // `with_cursor` has just set `last_used_at` to the current time.
+            cursor.last_pull_at = Some(cursor.last_used_at);
+            if flag & FLAG_COMMIT != 0
+                && let Some(commit_offset) = commit_offset
+                && cursor.committed != Some(commit_offset)
+            {
+                cursor.commit(commit_offset);
+            }
+        })?;
 
     // A waiting pull keeps its header, so the memory reservations grow with that.
-    let header_bytes: usize =
-        call.request.fields.iter().map(|(name, value)| name.len() + value.len()).sum();
+    let header_bytes: usize = call
+        .request
+        .fields
+        .iter()
+        .map(|(name, value)| name.len() + value.len())
+        .sum();
     Code::Illegal.ensure(call.request.body.is_empty(), "a pull has no body")?;
     Ok(ValidatedPull {
         group,
@@ -90,22 +95,34 @@ pub(crate) fn validate(call: &Call) -> Result<ValidatedPull> {
 
 /// Handles a pull, RocketMQ's fetch request: responds with messages, or with the offset to continue from. An offset reset of the group, or a truncation of the log, ends its long poll and redirects the consumer.
 pub(crate) async fn handle(call: &Call, pull: ValidatedPull) -> Result<Frame> {
-    let ValidatedPull { group, topic_partition, offset, .. } = &pull;
+    let ValidatedPull {
+        group,
+        topic_partition,
+        offset,
+        ..
+    } = &pull;
     call.client.wait_until_writable().await;
     let mut reading = pin!(read_messages(call, &pull));
     let pulled = loop {
         let changed = call.client.state_changed.notified();
         Box::pin(rewind_after_truncation(call, &pull)).await?;
         let reset_offset =
-            call.client.with_cursor(&call.agent, group, topic_partition, |cursor| {
-                // A pull at the new offset shows that the client has followed the reset.
-                cursor.pending_reset.take_if(|reset_offset| reset_offset == offset);
-                cursor.pending_reset
-            })?;
+            call.client
+                .with_cursor(&call.agent, group, topic_partition, |cursor| {
+                    // A pull at the new offset shows that the client has followed the reset.
+                    cursor
+                        .pending_reset
+                        .take_if(|reset_offset| reset_offset == offset);
+                    cursor.pending_reset
+                })?;
         if let Some(next) = reset_offset {
             return Ok(pull_response(
                 Code::OffsetMoved as i16,
-                &PullResult { next, end: next, ..PullResult::default() },
+                &PullResult {
+                    next,
+                    end: next,
+                    ..PullResult::default()
+                },
             ));
         }
 
@@ -138,14 +155,32 @@ pub(crate) async fn handle(call: &Call, pull: ValidatedPull) -> Result<Frame> {
     let (body, first_unsent) = encoder.encode(&pulled.messages, 2 * PULL_BYTES_MAX);
     let next = first_unsent.map_or(pulled.next, |message| message.offset);
     trace_deliveries(call, &pull, &pulled, next);
-    let offsets = PullResult { messages: Vec::new(), next, ..pulled };
+    let offsets = PullResult {
+        messages: Vec::new(),
+        next,
+        ..pulled
+    };
     drop(pulled.messages);
 
-    let response = Frame { body, remark: "FOUND".to_owned(), ..pull_response(0, &offsets) };
+    let response = Frame {
+        body,
+        remark: "FOUND".to_owned(),
+        ..pull_response(0, &offsets)
+    };
     // Without memory to hold the response until it can be written, the client has to pull again.
-    Ok(call.client.hold_until_writable(response).await.unwrap_or_else(|| {
-        pull_response(Code::PullAgain as i16, &PullResult { next: *offset, ..offsets })
-    }))
+    Ok(call
+        .client
+        .hold_until_writable(response)
+        .await
+        .unwrap_or_else(|| {
+            pull_response(
+                Code::PullAgain as i16,
+                &PullResult {
+                    next: *offset,
+                    ..offsets
+                },
+            )
+        }))
 }
 
 /// Builds the response to a pull at `offset` that has found no messages. Its code tells the client to move, to pull again at once, or that there is nothing new.
@@ -166,9 +201,19 @@ fn empty_pull_response(offset: i64, pulled: PullResult) -> Frame {
 ///
 /// Returns whether there was a truncation that this cursor had not been checked against.
 async fn rewind_after_truncation(call: &Call, pull: &ValidatedPull) -> Result<bool> {
-    let ValidatedPull { group, topic, topic_partition, offset, .. } = pull;
-    let Some(topic) = &topic.image else { return Ok(false) };
-    let truncation_epoch = call.agent.last_truncation_epoch(topic.id, topic_partition.1);
+    let ValidatedPull {
+        group,
+        topic,
+        topic_partition,
+        offset,
+        ..
+    } = pull;
+    let Some(topic) = &topic.image else {
+        return Ok(false);
+    };
+    let truncation_epoch = call
+        .agent
+        .last_truncation_epoch(topic.id, topic_partition.1);
     if truncation_epoch == 0 {
         return Ok(false);
     }
@@ -177,7 +222,8 @@ async fn rewind_after_truncation(call: &Call, pull: &ValidatedPull) -> Result<bo
         (cursor.checked_truncation_epoch < truncation_epoch).then_some(cursor.may_have_diverged)
     };
     let Some(may_have_diverged) =
-        call.client.with_cursor(&call.agent, group, topic_partition, divergence_if_unchecked)?
+        call.client
+            .with_cursor(&call.agent, group, topic_partition, divergence_if_unchecked)?
     else {
         return Ok(false);
     };
@@ -185,35 +231,48 @@ async fn rewind_after_truncation(call: &Call, pull: &ValidatedPull) -> Result<bo
     let truncations @ [first_truncation, last_truncation] =
         super::offsets::truncation_offsets(&call.agent, topic, topic_partition.1).await?;
     // The coordinator has already moved the stored offset back to the first truncation after its commit.
-    let stored_offset =
-        call.agent.committed_pull_offset(group, topic_partition.clone(), CALL_TIME).await?;
-    call.client.with_cursor(&call.agent, group, topic_partition, |cursor| {
-        let valid_until = match stored_offset {
-            Some(stored_offset) if may_have_diverged => Some(stored_offset.min(last_truncation)),
-            None if may_have_diverged => {
-                let saw_no_truncation =
-                    cursor.initial_truncation_epoch == 0 && cursor.checked_truncation_epoch == 0;
-                Some(if saw_no_truncation { first_truncation } else { last_truncation })
-            }
-            // A new connection does not show where its offset is from. A group that has committed later records has followed already.
-            _ => stored_offset.filter(|stored_offset| {
-                truncations.iter().any(|truncation| (*stored_offset..*offset).contains(truncation))
-            }),
-        };
+    let stored_offset = call
+        .agent
+        .committed_pull_offset(group, topic_partition.clone(), CALL_TIME)
+        .await?;
+    call.client
+        .with_cursor(&call.agent, group, topic_partition, |cursor| {
+            let valid_until = match stored_offset {
+                Some(stored_offset) if may_have_diverged => {
+                    Some(stored_offset.min(last_truncation))
+                }
+                None if may_have_diverged => {
+                    let saw_no_truncation = cursor.initial_truncation_epoch == 0
+                        && cursor.checked_truncation_epoch == 0;
+                    Some(if saw_no_truncation {
+                        first_truncation
+                    } else {
+                        last_truncation
+                    })
+                }
+                // A new connection does not show where its offset is from. A group that has committed later records has followed already.
+                _ => stored_offset.filter(|stored_offset| {
+                    truncations
+                        .iter()
+                        .any(|truncation| (*stored_offset..*offset).contains(truncation))
+                }),
+            };
 
-        cursor.checked_truncation_epoch = truncation_epoch;
-        cursor.may_have_diverged = false;
-        cursor.read_ahead = None;
-        if let Some(end) = valid_until.filter(|end| end < offset) {
-            cursor.reset_to(cursor.committed.map_or(end, |committed| committed.min(end)));
-        }
-    })?;
+            cursor.checked_truncation_epoch = truncation_epoch;
+            cursor.may_have_diverged = false;
+            cursor.read_ahead = None;
+            if let Some(end) = valid_until.filter(|end| end < offset) {
+                cursor.reset_to(cursor.committed.map_or(end, |committed| committed.min(end)));
+            }
+        })?;
     Ok(true)
 }
 
 /// Builds a response with the offsets of a pull, and without its messages.
 fn pull_response(code: i16, pulled: &PullResult) -> Frame {
-    let PullResult { next, start, end, .. } = pulled;
+    let PullResult {
+        next, start, end, ..
+    } = pulled;
     Frame::new(code)
         .with("nextBeginOffset", next)
         .with("minOffset", start)
@@ -228,19 +287,40 @@ fn trace_deliveries(call: &Call, pull: &ValidatedPull, pulled: &PullResult, next
     }
 
     let (topic, partition) = &pull.topic_partition;
-    for stored in pulled.messages.iter().take_while(|stored| stored.offset < next) {
+    for stored in pulled
+        .messages
+        .iter()
+        .take_while(|stored| stored.offset < next)
+    {
         let entry = stored.entry();
-        let Some(id) = header_text(&entry.record(), ID_HEADER) else { continue };
+        let Some(id) = header_text(&entry.record(), ID_HEADER) else {
+            continue;
+        };
         let event = TraceEvent::new("delivered", id, topic, *partition, stored.offset);
-        call.agent.record_trace(&TraceEvent { group: Some(&pull.group), ..event });
+        call.agent.record_trace(&TraceEvent {
+            group: Some(&pull.group),
+            ..event
+        });
     }
 }
 
 /// Reads the messages for a pull that match the consumer's filter, and long-polls for the first if the pull allows it. A group's retry topic is created on demand, so this also waits for that.
 async fn read_messages(call: &Call, validated: &ValidatedPull) -> Result<PullResult> {
-    let ValidatedPull { topic, topic_partition, offset, flag, .. } = validated;
-    let requested_wait_ms = call.parse_optional_field("suspendTimeoutMillis")?.unwrap_or(0);
-    let wait_ms = if flag & FLAG_LONG_POLL != 0 { requested_wait_ms } else { 0 };
+    let ValidatedPull {
+        topic,
+        topic_partition,
+        offset,
+        flag,
+        ..
+    } = validated;
+    let requested_wait_ms = call
+        .parse_optional_field("suspendTimeoutMillis")?
+        .unwrap_or(0);
+    let wait_ms = if flag & FLAG_LONG_POLL != 0 {
+        requested_wait_ms
+    } else {
+        0
+    };
     let deadline = call.client.registry.now() + Duration::from_millis(wait_ms).min(PULL_WAIT_MAX);
     let time_left = || deadline.saturating_sub(call.client.registry.now());
 
@@ -301,7 +381,10 @@ async fn read_with_read_ahead(
     let Call { client, agent, .. } = call;
     let registry = &call.client.registry;
     let read_key = ReadKey::new(topic, &pull.filter);
-    let limit = PullLimit { count: pull.count, bytes: pull.bytes };
+    let limit = PullLimit {
+        count: pull.count,
+        bytes: pull.bytes,
+    };
     let cursor_key = (group.clone(), pull.topic_partition.clone());
     let read_ahead = client
         .state
@@ -316,7 +399,11 @@ async fn read_with_read_ahead(
             fill_read_ahead(call, &mut read_ahead, &pull, limit).await?;
             *read_ahead
         }
-        None => ReadAhead::new(read_key, agent.pull_queue(pull, CALL_TIME).await?, registry.now()),
+        None => ReadAhead::new(
+            read_key,
+            agent.pull_queue(pull, CALL_TIME).await?,
+            registry.now(),
+        ),
     };
 
     let pulled = read_ahead.take(limit);
@@ -340,7 +427,10 @@ async fn fill_read_ahead(
             break;
         }
 
-        let mut next_pull = Pull { offset: read_ahead.pulled.next, ..pull.clone() };
+        let mut next_pull = Pull {
+            offset: read_ahead.pulled.next,
+            ..pull.clone()
+        };
         // Read more than the pull asks for only while the node has memory to keep the surplus.
         if registry.read_ahead_permits.available_permits() > 2 * PULL_BYTES_MAX {
             next_pull.count = PULL_MESSAGES_MAX;

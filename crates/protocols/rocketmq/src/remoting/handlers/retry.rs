@@ -39,7 +39,11 @@ pub(crate) async fn send_back(call: &Call) -> Result<Frame> {
     let client_topic = call.required_field("originTopic")?;
     let original_topic = call.authorized_topic(client_topic, Action::Read)?.name;
     let topic_partition = (
-        if position.is_retry { retry_topic_of(&group).into() } else { original_topic.clone() },
+        if position.is_retry {
+            retry_topic_of(&group).into()
+        } else {
+            original_topic.clone()
+        },
         position.partition,
     );
 
@@ -56,10 +60,18 @@ pub(crate) async fn send_back(call: &Call) -> Result<Frame> {
         stored.offset,
         stored.timestamp,
     );
-    let has_expected_id = call.request.fields.get("originMsgId").is_none_or(|origin_id| {
-        origin_id == id || origin_id == position.to_message_id(call.client.listener_address.host)
-    });
-    Code::Failed.ensure(has_expected_id, "the queue has another message at this offset")?;
+    let has_expected_id = call
+        .request
+        .fields
+        .get("originMsgId")
+        .is_none_or(|origin_id| {
+            origin_id == id
+                || origin_id == position.to_message_id(call.client.listener_address.host)
+        });
+    Code::Failed.ensure(
+        has_expected_id,
+        "the queue has another message at this offset",
+    )?;
 
     let previous_retry = if position.is_retry {
         header_text(&record, RETRY_HEADER).and_then(RetryInfo::parse)
@@ -76,7 +88,9 @@ pub(crate) async fn send_back(call: &Call) -> Result<Frame> {
     });
 
     let delay_level = call.parse_field::<i64>("delayLevel")?;
-    let max_retries = call.parse_optional_field("maxReconsumeTimes")?.filter(|max| *max >= 0);
+    let max_retries = call
+        .parse_optional_field("maxReconsumeTimes")?
+        .filter(|max| *max >= 0);
     // A delay level is an index into RocketMQ's table of delays. 0 leaves it to the broker, and a negative one asks for a dead letter (`None`).
     let delay_level = match delay_level {
         _ if previous_retry.failures >= max_retries.unwrap_or(DEFAULT_MAX_RETRIES) => None,
@@ -93,7 +107,10 @@ pub(crate) async fn send_back(call: &Call) -> Result<Frame> {
             stored.offset,
             stored.timestamp,
         ),
-        &RetryInfo { failures: previous_retry.failures.saturating_add(1), ..previous_retry },
+        &RetryInfo {
+            failures: previous_retry.failures.saturating_add(1),
+            ..previous_retry
+        },
         delay_level,
     )
     .await?;
@@ -102,18 +119,29 @@ pub(crate) async fn send_back(call: &Call) -> Result<Frame> {
 
 /// Handles a failed message that a consumer sends in full to its group's retry topic. It is stored for a delayed retry, or as a dead letter once the retries are used up.
 pub(crate) async fn handle_resent_message(call: &Call, message: &IncomingSend) -> Result<Frame> {
-    let group = message.topic.name.strip_prefix(RETRY_PREFIX).unwrap_or_default();
+    let group = message
+        .topic
+        .name
+        .strip_prefix(RETRY_PREFIX)
+        .unwrap_or_default();
     let properties = SendField::PROPERTIES.value(call);
     let client_topic = find_property(properties, "RETRY_TOPIC");
     let client_topic = client_topic.ok_or_else(|| {
         Code::Illegal.with_message("a retry topic takes only the failed messages of its group")
     })?;
     let failures = SendField::RECONSUME_TIMES.parse(call)?.unwrap_or(0);
-    let max_retries = SendField::MAX_RECONSUME_TIMES.parse(call)?.filter(|max| *max >= 0);
+    let max_retries = SendField::MAX_RECONSUME_TIMES
+        .parse(call)?
+        .filter(|max| *max >= 0);
 
     // An ordered consumer has made all its attempts itself. Older clients do not count the last one.
-    let is_orderly =
-        call.client.state.lock().groups.get(group).is_some_and(|membership| membership.is_orderly);
+    let is_orderly = call
+        .client
+        .state
+        .lock()
+        .groups
+        .get(group)
+        .is_some_and(|membership| membership.is_orderly);
     let is_exhausted = is_orderly || failures > max_retries.unwrap_or(DEFAULT_MAX_RETRIES);
     let level = find_property(properties, "DELAY")
         .and_then(|level| level.parse().ok())
@@ -135,7 +163,9 @@ pub(crate) async fn handle_resent_message(call: &Call, message: &IncomingSend) -
         is_from_caller: true,
     };
     // Remove the provenance headers that are not true of the caller.
-    let batch = call.agent.without_forged_headers(message.batch.clone(), None)?;
+    let batch = call
+        .agent
+        .without_forged_headers(message.batch.clone(), None)?;
     let record = first_record(&batch)?;
     let message_id = find_property(properties, "UNIQ_KEY").unwrap_or_default();
     let delay_level = if is_exhausted { None } else { Some(level) };
@@ -150,10 +180,14 @@ fn with_namespace(call: &Call, group: &str, topic: &str) -> String {
     let is_subscribed = |name: &String| {
         state.groups.get(group).is_some_and(|membership| {
             // The broker's names have a dot where the client's have a percent sign.
-            membership.subscription_versions.contains_key(&*name.replace('%', "."))
+            membership
+                .subscription_versions
+                .contains_key(&*name.replace('%', "."))
         })
     };
-    let qualified_name = group.split_once('.').map(|(namespace, _)| format!("{namespace}%{topic}"));
+    let qualified_name = group
+        .split_once('.')
+        .map(|(namespace, _)| format!("{namespace}%{topic}"));
     qualified_name
         .filter(|name| is_subscribed(name) && !is_subscribed(&topic.to_owned()))
         .unwrap_or_else(|| topic.to_owned())
@@ -180,10 +214,12 @@ async fn store_failed_message(
         let is_replaced = delay_level.is_some() && system_headers::is_delay(name);
         !is_replaced && ![DELIVER_AT, DELIVER_AFTER, RETRY_HEADER, OWNER_HEADER].contains(&name)
     };
-    let original_headers =
-        record.headers.map(|(name, value)| (String::from_utf8_lossy(name), value));
-    let copied_headers: Vec<(Cow<'_, str>, _)> =
-        original_headers.filter(|(name, _)| is_copied(name)).collect();
+    let original_headers = record
+        .headers
+        .map(|(name, value)| (String::from_utf8_lossy(name), value));
+    let copied_headers: Vec<(Cow<'_, str>, _)> = original_headers
+        .filter(|(name, _)| is_copied(name))
+        .collect();
     let delay = delay_level.map(|level| (level.to_string(), delay_level_ms(level).to_string()));
     let retry_header = retry.to_string();
     let id = short_id(record, full_id);
@@ -194,7 +230,10 @@ async fn store_failed_message(
         headers.extend([
             (RETRY_HEADER, Some(retry_header.as_bytes())),
             (DELIVER_AFTER, Some(delay.as_bytes())),
-            (system_headers::DELAY_LEVEL_HEADER, Some(delay_level.as_bytes())),
+            (
+                system_headers::DELAY_LEVEL_HEADER,
+                Some(delay_level.as_bytes()),
+            ),
         ]);
     }
 
@@ -209,12 +248,17 @@ async fn store_failed_message(
 
     headers.extend(copied_headers.iter().map(|(name, value)| (&**name, *value)));
     let now = Timestamp(call.gateway().env().clock.latest_ms());
-    let copy = BatchBuilder::new(Codec::None).push(now, record.key, record.value, &headers).build();
+    let copy = BatchBuilder::new(Codec::None)
+        .push(now, record.key, record.value, &headers)
+        .build();
     let copy = copy.map_err(|error| Code::Illegal.with_message(error))?;
     let (offset, event) = match delay_level {
-        Some(_) => {
-            (call.agent.store_retry(group, retry, copy, call.time_left()).await?, "postponed")
-        }
+        Some(_) => (
+            call.agent
+                .store_retry(group, retry, copy, call.time_left())
+                .await?,
+            "postponed",
+        ),
         None => (
             call.agent
                 .store_dead_letter(group, retry, &first_record(&copy)?, call.time_left())

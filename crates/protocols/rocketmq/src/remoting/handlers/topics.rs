@@ -42,7 +42,9 @@ pub(crate) fn topic_route(call: &Call) -> Result<Frame> {
         REPLY_TOPIC => 1,
         // Tools ask for a topic with the name of the cluster to find its brokers.
         BROKER_NAME if call.gateway().topic(BROKER_NAME).is_err() => 1,
-        client_topic => call.authorized_topic(client_topic, Action::Describe)?.queue_count()?,
+        client_topic => call
+            .authorized_topic(client_topic, Action::Describe)?
+            .queue_count()?,
     };
     let queues = json!({"brokerName": BROKER_NAME, "perm": READ_WRITE, "readQueueNums": queues, "topicSysFlag": 0, "writeQueueNums": queues});
     Ok(Frame::with_body(
@@ -64,7 +66,10 @@ pub(crate) fn runtime_statistics() -> Frame {
         msgGetTotalTodayMorning msgGetTotalTodayNow timerReadBehind timerOffsetBehind timerCongestNum timerEnqueueTps timerDequeueTps";
 
     let real_statistics = [
-        ("brokerVersionDesc", concat!("Walser-", env!("CARGO_PKG_VERSION"))),
+        (
+            "brokerVersionDesc",
+            concat!("Walser-", env!("CARGO_PKG_VERSION")),
+        ),
         ("brokerActive", "true"),
     ];
     let table = ZERO_STATISTICS
@@ -86,8 +91,10 @@ pub(crate) async fn list_topics(call: &Call) -> Result<Frame> {
             && !name.starts_with(RETRY_PREFIX)
             && agent.is_allowed(Action::Describe, Resource::topic(name))
     };
-    let topics =
-        image.topics().filter(|topic| is_visible(&topic.name)).map(|topic| topic.name.to_string());
+    let topics = image
+        .topics()
+        .filter(|topic| is_visible(&topic.name))
+        .map(|topic| topic.name.to_string());
     // A group whose name is no valid topic name can have no retry topic.
     let groups = cluster_stats.groups.iter().filter(|group| {
         agent.is_allowed(Action::Describe, Resource::group(&group.name))
@@ -120,7 +127,9 @@ pub(crate) async fn topic_status(call: &Call) -> Result<Frame> {
 
 pub(crate) fn topic_config(call: &Call) -> Result<Frame> {
     let name = call.required_field("topic")?;
-    let queues = call.authorized_topic(name, Action::Describe)?.queue_count()?;
+    let queues = call
+        .authorized_topic(name, Action::Describe)?
+        .queue_count()?;
     Ok(Frame::with_body(
         json!({"topicName": name, "readQueueNums": queues, "writeQueueNums": queues, "perm": READ_WRITE}),
     ))
@@ -147,7 +156,9 @@ pub(crate) async fn update_topic(call: &Call) -> Result<Frame> {
             call.agent.create_dead_letter_topic(&topic.name).await?
         }
         None => {
-            call.agent.get_or_create_topic(create_topic_request(&topic.name, Some(queues))).await?
+            call.agent
+                .get_or_create_topic(create_topic_request(&topic.name, Some(queues)))
+                .await?
         }
     };
 

@@ -13,7 +13,10 @@ fn after(count: usize) -> (Linger, bool) {
 
 #[test]
 fn only_many_senders_gather() {
-    assert_eq!([1, CROWD_MIN - 1, CROWD_MIN].map(|it| after(it).1), [false, false, true]);
+    assert_eq!(
+        [1, CROWD_MIN - 1, CROWD_MIN].map(|it| after(it).1),
+        [false, false, true]
+    );
 }
 
 #[test]

@@ -7,7 +7,13 @@ use super::*;
 const NOW: Duration = Duration::ZERO;
 
 fn origin(tag: &str) -> ReadKey {
-    ReadKey::new(TopicId::default(), &Expression { kind: 1, expression: tag.to_owned() })
+    ReadKey::new(
+        TopicId::default(),
+        &Expression {
+            kind: 1,
+            expression: tag.to_owned(),
+        },
+    )
 }
 
 /// Messages with these offsets and sizes.
@@ -19,7 +25,12 @@ fn read(messages: &[(i64, usize)], next: i64) -> PullResult {
         count: 1,
         record: vec![offset.to_le_bytes()[0]; size].into(),
     };
-    PullResult { messages: messages.iter().map(stored).collect(), next, start: 0, end: next }
+    PullResult {
+        messages: messages.iter().map(stored).collect(),
+        next,
+        start: 0,
+        end: next,
+    }
 }
 
 #[test]

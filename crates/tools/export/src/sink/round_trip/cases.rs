@@ -63,13 +63,23 @@ pub(super) fn types(format: Format) -> Vec<(String, Class)> {
 fn avro_types() -> Vec<(String, Class)> {
     let plain = |name: &str, class| (format!(r#""{name}""#), class);
     let logical = |base: &str, name: &str, class| {
-        let fixed = if base == "fixed" { r#","name":"F","size":16"# } else { "" };
-        (format!(r#"{{"type":"{base}","logicalType":"{name}"{fixed}}}"#), class)
+        let fixed = if base == "fixed" {
+            r#","name":"F","size":16"#
+        } else {
+            ""
+        };
+        (
+            format!(r#"{{"type":"{base}","logicalType":"{name}"{fixed}}}"#),
+            class,
+        )
     };
     let decimal = |base, precision, scale| {
         let class = Class::Decimal(precision, scale);
         let digits = format!(r#","precision":{precision},"scale":{scale}}}"#);
-        (logical(base, "decimal", class).0.replace('}', &digits), class)
+        (
+            logical(base, "decimal", class).0.replace('}', &digits),
+            class,
+        )
     };
     let mut all = vec![
         plain("null", Class::OneOf(&["null"])),
@@ -80,10 +90,19 @@ fn avro_types() -> Vec<(String, Class)> {
         plain("double", Class::Double),
         plain("string", Class::Text),
         plain("bytes", Class::Bytes(None)),
-        (r#"{"type":"fixed","name":"F","size":3}"#.to_owned(), Class::Bytes(Some(3))),
-        (r#"{"type":"enum","name":"E","symbols":["A","NaN"]}"#.to_owned(), SYMBOL),
+        (
+            r#"{"type":"fixed","name":"F","size":3}"#.to_owned(),
+            Class::Bytes(Some(3)),
+        ),
+        (
+            r#"{"type":"enum","name":"E","symbols":["A","NaN"]}"#.to_owned(),
+            SYMBOL,
+        ),
         (r#"["string","int","long"]"#.to_owned(), LONG),
-        (format!(r#"["double",{}]"#, decimal("bytes", 30, 20).0), Class::Decimal(30, 20)),
+        (
+            format!(r#"["double",{}]"#, decimal("bytes", 30, 20).0),
+            Class::Decimal(30, 20),
+        ),
         decimal("bytes", 9, 2),
         decimal("bytes", 20, 0),
         decimal("bytes", 60, 30),
@@ -96,8 +115,16 @@ fn avro_types() -> Vec<(String, Class)> {
     ];
 
     for (unit, digits) in [("millis", 3), ("micros", 6), ("nanos", 9)] {
-        all.push(logical("long", &format!("timestamp-{unit}"), Class::Timestamp(digits)));
-        all.push(logical("long", &format!("local-timestamp-{unit}"), Class::Local(digits)));
+        all.push(logical(
+            "long",
+            &format!("timestamp-{unit}"),
+            Class::Timestamp(digits),
+        ));
+        all.push(logical(
+            "long",
+            &format!("local-timestamp-{unit}"),
+            Class::Local(digits),
+        ));
     }
     all
 }
@@ -121,14 +148,22 @@ fn protobuf_types() -> Vec<(String, Class)> {
         ("E", SYMBOL),
         (".Timestamp", Class::Timestamp(9)),
         (".Duration", Class::Duration),
-        (".FieldMask", Class::OneOf(&[r#""""#, r#""user.firstName,photo""#])),
-        (".Struct .Value", Class::OneOf(&["{}", r#"{"a":[null,true,0.1,"1",{}]}"#])),
+        (
+            ".FieldMask",
+            Class::OneOf(&[r#""""#, r#""user.firstName,photo""#]),
+        ),
+        (
+            ".Struct .Value",
+            Class::OneOf(&["{}", r#"{"a":[null,true,0.1,"1",{}]}"#]),
+        ),
         (".ListValue", Class::OneOf(&["[]", "[null,[5e-324]]"])),
         (".Any", Class::OneOf(any)),
     ];
 
     let each = |(names, class): (&'static str, Class)| {
-        names.split(' ').map(move |name| (name.replace('.', "google.protobuf."), class))
+        names
+            .split(' ')
+            .map(move |name| (name.replace('.', "google.protobuf."), class))
     };
     groups.into_iter().flat_map(each).collect()
 }
@@ -143,7 +178,11 @@ pub(super) struct Case {
 }
 
 fn case(text: impl std::fmt::Display, fits: bool) -> Case {
-    Case { written: text.to_string(), read: text.to_string(), fits }
+    Case {
+        written: text.to_string(),
+        read: text.to_string(),
+        fits,
+    }
 }
 
 fn quoted(text: &str) -> String {
@@ -154,7 +193,10 @@ pub(super) struct Dice(pub(super) u64);
 
 impl Dice {
     fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        self.0 = self
+            .0
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1);
         self.0.rotate_left(29) ^ self.0 >> 17
     }
 
@@ -168,7 +210,9 @@ impl Dice {
 
     /// None of them is 0.
     fn digits(&mut self, count: usize) -> String {
-        (0..count).map(|_| (1 + self.below(9)).to_string()).collect()
+        (0..count)
+            .map(|_| (1 + self.below(9)).to_string())
+            .collect()
     }
 
     /// With so many digits before and after the point.
@@ -190,13 +234,23 @@ impl Dice {
                 let text = self.number(before, after);
                 let fits = before <= precision - scale && after <= scale;
                 // In a union with a double, a number that no branch holds becomes the nearest double.
-                case(if fits && self.below(2) == 0 { text } else { quoted(&text) }, fits)
+                case(
+                    if fits && self.below(2) == 0 {
+                        text
+                    } else {
+                        quoted(&text)
+                    },
+                    fits,
+                )
             }
             Class::Number => {
                 let before = self.below(30);
                 let after = self.pick(&[0, 0, 2, 25]);
                 let own = self.number(before, after) + self.pick(&["", "", "e40", "E-400"]);
-                case(self.pick(&[&*own, &own, &own, "1.00000000000000000001", "1e400"]), false)
+                case(
+                    self.pick(&[&*own, &own, &own, "1.00000000000000000001", "1e400"]),
+                    false,
+                )
             }
             Class::Date | Class::Time(_) | Class::Timestamp(_) | Class::Local(_) => {
                 self.time(class)
@@ -204,17 +258,24 @@ impl Dice {
             Class::Duration => {
                 let before = self.below(13);
                 let after = self.below(12);
-                case(quoted(&(self.number(before, after) + "s")), before < 12 && after <= 9)
+                case(
+                    quoted(&(self.number(before, after) + "s")),
+                    before < 12 && after <= 9,
+                )
             }
             Class::Text => {
-                let parts =
-                    ["", " ", "\0", "\"", "\\", "\n", "é", "😀", "1e400", "null", "\u{feff}"];
+                let parts = [
+                    "", " ", "\0", "\"", "\\", "\n", "é", "😀", "1e400", "null", "\u{feff}",
+                ];
                 case(quoted(&[(); 3].map(|()| self.pick(&parts)).concat()), true)
             }
             Class::Bytes(size) => {
                 let len = self.pick(&[0, 1, 2, 3, 3, 3]);
                 let bytes = Vec::from_iter((0..len).map(|_| self.pick(&[0, b'a', 0x80, 0xff])));
-                case(quoted(&BASE64_STANDARD.encode(bytes)), size.is_none_or(|size| size == len))
+                case(
+                    quoted(&BASE64_STANDARD.encode(bytes)),
+                    size.is_none_or(|size| size == len),
+                )
             }
             Class::OneOf(all) => case(self.pick(all), true),
         }
@@ -241,8 +302,14 @@ impl Dice {
         };
         match self.below(5) {
             // By way of a double, the last one becomes another float.
-            0 => case(self.pick(&["0.1", "-0.0", "1e-45", "3.4028235e38", "7.038531e-26"]), true),
-            1 => case(self.pick(&["16777217", "9007199254740993", "1e400", "1e-400"]), false),
+            0 => case(
+                self.pick(&["0.1", "-0.0", "1e-45", "3.4028235e38", "7.038531e-26"]),
+                true,
+            ),
+            1 => case(
+                self.pick(&["16777217", "9007199254740993", "1e400", "1e-400"]),
+                false,
+            ),
             2 => case(quoted(self.pick(&["NaN", "Infinity", "-Infinity"])), false),
             _ if any.contains(['N', 'i']) => case(0, true),
             _ => case(any, true),
@@ -252,8 +319,12 @@ impl Dice {
     /// Generates a date, a time or a timestamp of `class`, including edge cases such as leap seconds, excess digits and time zones.
     fn time(&mut self, class: Class) -> Case {
         let any = i16::try_from(1 + self.below(9_999)).unwrap();
-        let day =
-            self.pick(&[date(any, 2, 28), date(1969, 12, 31), date(1, 1, 1), date(9999, 12, 31)]);
+        let day = self.pick(&[
+            date(any, 2, 28),
+            date(1969, 12, 31),
+            date(1, 1, 1),
+            date(9999, 12, 31),
+        ]);
         let (Class::Time(unit) | Class::Timestamp(unit) | Class::Local(unit)) = class else {
             let clock = self.pick(&["", "", "T00:00:01"]);
             return case(quoted(&format!("{day}{clock}")), clock.is_empty());
@@ -272,9 +343,15 @@ impl Dice {
             (Class::Local(_), _) => case(quoted(&format!("{day}T23:59:{end}")), fits),
             (_, 0) => {
                 let utc = day.at(23, 59, 0, 0) - SignedDuration::from_mins(8 * 60 + 30);
-                let read =
-                    quoted(&format!("{}{end}Z", utc.to_string().strip_suffix("00").unwrap()));
-                Case { written: quoted(&format!("{day}T23:59:{end}+08:30")), read, fits }
+                let read = quoted(&format!(
+                    "{}{end}Z",
+                    utc.to_string().strip_suffix("00").unwrap()
+                ));
+                Case {
+                    written: quoted(&format!("{day}T23:59:{end}+08:30")),
+                    read,
+                    fits,
+                }
             }
             _ => case(quoted(&format!("{day}T23:59:{end}Z")), fits),
         }

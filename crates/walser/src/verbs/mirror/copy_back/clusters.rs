@@ -46,7 +46,12 @@ impl ClusterPair {
         }
 
         let mut offset_maps = BTreeMap::new();
-        for PromotedTopic { name, source_id, ends } in &promotion.topics {
+        for PromotedTopic {
+            name,
+            source_id,
+            ends,
+        } in &promotion.topics
+        {
             let local_topic = local.topic(name).await?;
             let target_topic = match target.topic(name).await {
                 Ok(target_topic) if source_id.is_nil() || target_topic.id == Some(*source_id) => {
@@ -76,7 +81,12 @@ impl ClusterPair {
                 );
             }
         }
-        Ok(ClusterPair { local, target, offset_maps, progress_group })
+        Ok(ClusterPair {
+            local,
+            target,
+            offset_maps,
+            progress_group,
+        })
     }
 
     fn topic_partitions(&self) -> Vec<TopicPartition> {
@@ -98,7 +108,10 @@ impl ClusterPair {
     pub(super) async fn ensure_same_history(&self) -> Result<(), Failure> {
         let mut local_hashes = self.hash_records_before_promotion(&self.local).await?;
         for (position, target_hash) in self.hash_records_before_promotion(&self.target).await? {
-            if local_hashes.remove(&position).is_some_and(|local_hash| local_hash != target_hash) {
+            if local_hashes
+                .remove(&position)
+                .is_some_and(|local_hash| local_hash != target_hash)
+            {
                 let (topic_partition, offset) = position;
                 return Err(Failure::failed(format!(
                     "the target has another record at offset {offset} of {topic_partition}, from before the promotion; \
@@ -133,7 +146,16 @@ impl ClusterPair {
         let mut reader = RangeReader::new(cluster, ConsumerOptions::default());
         reader.assign(ranges).await?;
         while let Some(records) = reader.next_records().await? {
-            for ConsumedRecord { topic, partition, offset, timestamp, key, value, .. } in records {
+            for ConsumedRecord {
+                topic,
+                partition,
+                offset,
+                timestamp,
+                key,
+                value,
+                ..
+            } in records
+            {
                 let hash =
                     BuildHasherDefault::<DefaultHasher>::new().hash_one((timestamp.0, key, value));
                 hashes.insert((TopicPartition::new(topic, partition), offset), hash);
@@ -149,8 +171,13 @@ impl ClusterPair {
     ) -> Result<Vec<String>, Failure> {
         let mut notes = Vec::new();
         let promoted = Vec::from_iter(promotion.topics.iter().map(|topic| topic.name.as_str()));
-        let target_topics =
-            BTreeSet::from_iter(self.target.topics().await?.iter().map(|topic| topic.name.clone()));
+        let target_topics = BTreeSet::from_iter(
+            self.target
+                .topics()
+                .await?
+                .iter()
+                .map(|topic| topic.name.clone()),
+        );
         for topic in self.local.topics().await? {
             let name = &*topic.name;
             if topic.is_internal || promoted.contains(&name) {
@@ -192,7 +219,10 @@ impl ClusterPair {
         let checks = ranges.iter().map(|(topic_partition, range)| {
             ensure_fully_replicated(&self.target, topic_partition, range.end)
         });
-        join_all(checks).await.into_iter().collect::<Result<(), Failure>>()?;
+        join_all(checks)
+            .await
+            .into_iter()
+            .collect::<Result<(), Failure>>()?;
 
         let mut trimmed = Vec::new();
         for (topic_partition, offset_map) in &self.offset_maps {
@@ -208,7 +238,10 @@ impl ClusterPair {
             range.start = range.start.max(offset_map.scanned_end());
         }
 
-        let options = ConsumerOptions { reset: OffsetReset::Fail, ..ConsumerOptions::default() };
+        let options = ConsumerOptions {
+            reset: OffsetReset::Fail,
+            ..ConsumerOptions::default()
+        };
         let mut reader = RangeReader::new(&self.target, options);
         reader.assign(ranges.clone()).await?;
         while let Some(records) = reader.next_records().await? {
@@ -225,21 +258,29 @@ impl ClusterPair {
                 .and_modify(|offset_map| offset_map.set_scanned_end(range.end));
         }
 
-        for CommittedOffset { topic_partition, offset, metadata, .. } in
-            mirror::fetch_group_offsets(
-                &Admin::new(&self.local),
-                &self.progress_group,
-                /* is_share */ false,
-            )
-            .await?
+        for CommittedOffset {
+            topic_partition,
+            offset,
+            metadata,
+            ..
+        } in mirror::fetch_group_offsets(
+            &Admin::new(&self.local),
+            &self.progress_group,
+            /* is_share */ false,
+        )
+        .await?
         {
-            self.offset_maps.entry(topic_partition).and_modify(|offset_map| {
-                offset_map.restore_progress(offset, &metadata.unwrap_or_default());
-            });
+            self.offset_maps
+                .entry(topic_partition)
+                .and_modify(|offset_map| {
+                    offset_map.restore_progress(offset, &metadata.unwrap_or_default());
+                });
         }
 
         trimmed.retain(|topic_partition| {
-            self.offset_maps.get(topic_partition).is_some_and(|offset_map| !offset_map.has_copies())
+            self.offset_maps
+                .get(topic_partition)
+                .is_some_and(|offset_map| !offset_map.has_copies())
         });
         let note = |topic_partition| {
             format!(
@@ -251,15 +292,18 @@ impl ClusterPair {
 
     /// Saves the progress of the copy: commits the ends of `local_ranges` in a local consumer group, as the offsets up to which the target cluster has all records. [`Self::scan_target`] must have read their copies before.
     pub(super) async fn save_progress(&self, local_ranges: &OffsetRanges) -> Result<(), Failure> {
-        let offsets = self.offset_maps.iter().filter_map(|(topic_partition, offset_map)| {
-            let offset = local_ranges.get(topic_partition)?.end;
-            Some(CommittedOffset {
-                topic_partition: topic_partition.clone(),
-                offset,
-                leader_epoch: None,
-                metadata: Some(offset_map.progress_metadata()),
-            })
-        });
+        let offsets = self
+            .offset_maps
+            .iter()
+            .filter_map(|(topic_partition, offset_map)| {
+                let offset = local_ranges.get(topic_partition)?.end;
+                Some(CommittedOffset {
+                    topic_partition: topic_partition.clone(),
+                    offset,
+                    leader_epoch: None,
+                    metadata: Some(offset_map.progress_metadata()),
+                })
+            });
         Ok(mirror::set_group_offsets(
             &Admin::new(&self.local),
             &self.progress_group,
@@ -277,7 +321,9 @@ impl ClusterPair {
         let mut missing = OffsetRanges::new();
         let mut notes = Vec::new();
         for (topic_partition, offset_map) in &self.offset_maps {
-            let Some(range) = local_ranges.get(topic_partition) else { continue };
+            let Some(range) = local_ranges.get(topic_partition) else {
+                continue;
+            };
             let first_uncopied = offset_map.copied_end();
             if range.start > first_uncopied {
                 notes.push(format!(
@@ -300,8 +346,9 @@ async fn ensure_fully_replicated(
 ) -> Result<(), Failure> {
     let topic = target.topic(&topic_partition.topic).await?;
     // The leader's log end can be looked up only by its epoch.
-    let Some(epoch) =
-        topic.partition(topic_partition.partition).and_then(|partition| partition.leader_epoch)
+    let Some(epoch) = topic
+        .partition(topic_partition.partition)
+        .and_then(|partition| partition.leader_epoch)
     else {
         return Ok(());
     };

@@ -20,7 +20,9 @@ pub(super) async fn rebuild_tombstones(
     local_ranges: &OffsetRanges,
 ) -> Result<Vec<ConsumedRecord>, Failure> {
     let topics = Vec::from_iter(BTreeSet::from_iter(
-        local_ranges.keys().map(|topic_partition| &*topic_partition.topic),
+        local_ranges
+            .keys()
+            .map(|topic_partition| &*topic_partition.topic),
     ));
     let policies = config::fetch_topic_setting(&clusters.local, &topics, "cleanup.policy").await?;
     let now = Timestamp(clusters.local.env().clock.wall_ms());
@@ -107,8 +109,11 @@ async fn scan_partition(
     let start =
         start.ok_or_else(|| Failure::failed(format!("{topic_partition} tells no offsets")))?;
 
-    let options =
-        ConsumerOptions { isolation, reset: OffsetReset::Fail, ..ConsumerOptions::default() };
+    let options = ConsumerOptions {
+        isolation,
+        reset: OffsetReset::Fail,
+        ..ConsumerOptions::default()
+    };
     let mut reader = RangeReader::new(cluster, options);
     reader.assign(offset_ranges).await?;
     while let Some(records) = reader.next_records().await? {

@@ -81,7 +81,11 @@ pub(super) fn planned_notes(
     }
     groups
         .iter()
-        .flat_map(|group| group.translate_offsets(&group.local_offsets, &maps_after_copy).notes)
+        .flat_map(|group| {
+            group
+                .translate_offsets(&group.local_offsets, &maps_after_copy)
+                .notes
+        })
         .collect()
 }
 
@@ -117,7 +121,10 @@ impl GroupToCopy {
             ))
         } else if self.has_target_members
             && (has_read_missing
-                || !self.translate_offsets(&self.local_offsets, offset_maps).offsets.is_empty())
+                || !self
+                    .translate_offsets(&self.local_offsets, offset_maps)
+                    .offsets
+                    .is_empty())
         {
             Some(format!(
                 "the group {id} has members at the target; stop them, or give it to --exclude-groups"
@@ -138,9 +145,14 @@ impl GroupToCopy {
                 .iter()
                 .map(|committed| (&committed.topic_partition, committed.offset)),
         );
-        let mut changes = OffsetChanges { offsets: Vec::new(), notes: Vec::new() };
+        let mut changes = OffsetChanges {
+            offsets: Vec::new(),
+            notes: Vec::new(),
+        };
         for committed in local_offsets {
-            let Some(offset_map) = offset_maps.get(&committed.topic_partition) else { continue };
+            let Some(offset_map) = offset_maps.get(&committed.topic_partition) else {
+                continue;
+            };
             let target_offset = target_offsets.get(&committed.topic_partition).copied();
             let translated = offset_map.translate_group_offset(committed.offset, target_offset);
 
@@ -151,9 +163,10 @@ impl GroupToCopy {
                 ));
             }
             if target_offset != Some(translated.offset) {
-                changes
-                    .offsets
-                    .push(CommittedOffset { offset: translated.offset, ..committed.clone() });
+                changes.offsets.push(CommittedOffset {
+                    offset: translated.offset,
+                    ..committed.clone()
+                });
             }
         }
         changes

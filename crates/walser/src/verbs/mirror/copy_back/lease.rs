@@ -26,7 +26,10 @@ pub(super) async fn with_lease(
     mirror: &MirrorArgs,
     work: impl Future<Output = Result<(), Failure>>,
 ) -> Result<(), Failure> {
-    let lease = CopyBackLease { mirror, token: env.random.next_u64() };
+    let lease = CopyBackLease {
+        mirror,
+        token: env.random.next_u64(),
+    };
     let safe_until = lease.acquire().await?;
 
     // `biased` checks the lease before the work continues, which matters after a pause of the process.
@@ -47,14 +50,22 @@ impl CopyBackLease<'_> {
     async fn request(&self) -> Result<Option<Deadline>, Failure> {
         // Counts from before the request, because the broker starts the lease at some point during it.
         let safe_until = Deadline::after(LEASE_TIME.saturating_sub(SAFETY_MARGIN));
-        let claim = Claim { name: self.mirror.name.clone(), token: self.token, is_wanted: true };
+        let claim = Claim {
+            name: self.mirror.name.clone(),
+            token: self.token,
+            is_wanted: true,
+        };
         let is_granted: bool =
             call_mirror_api(&self.mirror.connection, MirrorRequest::Claim(claim)).await?;
         Ok(is_granted.then_some(safe_until))
     }
 
     async fn release(&self) -> Result<(), Failure> {
-        let claim = Claim { name: self.mirror.name.clone(), token: self.token, is_wanted: false };
+        let claim = Claim {
+            name: self.mirror.name.clone(),
+            token: self.token,
+            is_wanted: false,
+        };
         call_mirror_api::<bool>(&self.mirror.connection, MirrorRequest::Claim(claim))
             .await
             .map(drop)

@@ -80,20 +80,30 @@ impl OffsetMap {
 
     /// The local offset below which all records are copied, as far as the target's log still shows.
     fn copied_end_in_log(&self) -> Offset {
-        self.copied_ranges.last().map_or(self.promotion_offset, |range| range.local.end)
+        self.copied_ranges
+            .last()
+            .map_or(self.promotion_offset, |range| range.local.end)
     }
 
     /// The metadata to commit with the offset that stores the copy's progress. It identifies this promotion, and has the target's log
     /// end.
     pub(super) fn progress_metadata(&self) -> String {
-        format!("{} {}", self.origin_header(self.promotion_offset), self.scanned_end)
+        format!(
+            "{} {}",
+            self.origin_header(self.promotion_offset),
+            self.scanned_end
+        )
     }
 
     /// Adopts the progress that an earlier run of copy-back has committed: `offset`, with its `metadata`. Ignores it if it belongs to another promotion, or if the target has lost records since. The target's log must have been scanned before.
     pub(super) fn restore_progress(&mut self, offset: Offset, metadata: &str) {
-        let Some((promotion, target_end)) = metadata.split_once(' ') else { return };
+        let Some((promotion, target_end)) = metadata.split_once(' ') else {
+            return;
+        };
         if promotion == self.origin_header(self.promotion_offset)
-            && target_end.parse().is_ok_and(|end: i64| end <= self.scanned_end.0)
+            && target_end
+                .parse()
+                .is_ok_and(|end: i64| end <= self.scanned_end.0)
         {
             self.saved_progress = offset;
         }
@@ -104,8 +114,12 @@ impl OffsetMap {
         if record.offset < self.promotion_offset {
             return Some(record.offset);
         }
-        let value =
-            record.headers.iter().rfind(|header| header.name == ORIGIN_HEADER)?.value.as_deref()?;
+        let value = record
+            .headers
+            .iter()
+            .rfind(|header| header.name == ORIGIN_HEADER)?
+            .value
+            .as_deref()?;
         let (label, offset) = std::str::from_utf8(value).ok()?.rsplit_once(':')?;
         (label == self.partition_label).then_some(Offset(offset.parse().ok()?))
     }
@@ -122,9 +136,15 @@ impl OffsetMap {
     fn add_target_offset(&mut self, target_offset: Offset, origin: Option<Offset>) {
         // A record with an origin that was seen before is no copy either: a program has sent it again, with its header.
         let Some(origin) = origin.filter(|origin| *origin >= self.copied_end_in_log()) else {
-            match self.target_only_ranges.last_mut().filter(|range| range.end == target_offset) {
+            match self
+                .target_only_ranges
+                .last_mut()
+                .filter(|range| range.end == target_offset)
+            {
                 Some(range) => range.end = target_offset.plus(1),
-                None => self.target_only_ranges.push(target_offset..target_offset.plus(1)),
+                None => self
+                    .target_only_ranges
+                    .push(target_offset..target_offset.plus(1)),
             }
             return;
         };
@@ -135,16 +155,20 @@ impl OffsetMap {
             .filter(|copied| copied.local.end == origin && copied.target_end() == target_offset)
         {
             Some(copied) => copied.local.end = origin.plus(1),
-            None => self
-                .copied_ranges
-                .push(CopiedRange { local: origin..origin.plus(1), target_start: target_offset }),
+            None => self.copied_ranges.push(CopiedRange {
+                local: origin..origin.plus(1),
+                target_start: target_offset,
+            }),
         }
     }
 
     /// Assumes that the local records at `missing` get copied to the end of the target's log.
     pub(super) fn assume_copied(&mut self, missing: Range<Offset>) {
         if !missing.is_empty() {
-            self.copied_ranges.push(CopiedRange { local: missing, target_start: self.scanned_end });
+            self.copied_ranges.push(CopiedRange {
+                local: missing,
+                target_start: self.scanned_end,
+            });
         }
     }
 
@@ -159,16 +183,20 @@ impl OffsetMap {
         local_offset: Offset,
         target_offset: Option<Offset>,
     ) -> TranslatedOffset {
-        let translated =
-            match self.copied_ranges.iter().find(|copied| copied.local.end > local_offset) {
-                _ if local_offset < self.promotion_offset => local_offset,
-                Some(copied) => {
-                    copied.target_start.plus((local_offset - copied.local.start).max(0))
-                }
-                None => {
-                    self.copied_ranges.last().map_or(self.promotion_offset, CopiedRange::target_end)
-                }
-            };
+        let translated = match self
+            .copied_ranges
+            .iter()
+            .find(|copied| copied.local.end > local_offset)
+        {
+            _ if local_offset < self.promotion_offset => local_offset,
+            Some(copied) => copied
+                .target_start
+                .plus((local_offset - copied.local.start).max(0)),
+            None => self
+                .copied_ranges
+                .last()
+                .map_or(self.promotion_offset, CopiedRange::target_end),
+        };
 
         let committed = target_offset.unwrap_or(Offset::ZERO);
         let first_unread_target_only = self
@@ -183,7 +211,10 @@ impl OffsetMap {
             .copied_ranges
             .iter()
             .any(|copied| copied.target_start.max(offset) < copied.target_end().min(translated));
-        TranslatedOffset { offset, causes_duplicates }
+        TranslatedOffset {
+            offset,
+            causes_duplicates,
+        }
     }
 }
 
@@ -226,7 +257,10 @@ mod tests {
             let found = origins(log).translate_group_offset(Offset(own), Some(Offset(theirs)));
             assert_eq!(
                 found,
-                TranslatedOffset { offset: Offset(offset), causes_duplicates: repeats },
+                TranslatedOffset {
+                    offset: Offset(offset),
+                    causes_duplicates: repeats
+                },
                 "{log}: {own} here, {theirs} there"
             );
         }
@@ -241,7 +275,11 @@ mod tests {
             let place = |origins: &OffsetMap| {
                 origins.translate_group_offset(Offset(local), Some(Offset(target)))
             };
-            assert_eq!(place(&planned), place(&origins("x x 10 11")), "{local}, {target}");
+            assert_eq!(
+                place(&planned),
+                place(&origins("x x 10 11")),
+                "{local}, {target}"
+            );
         }
     }
 
@@ -253,13 +291,23 @@ mod tests {
             let mut later = origins("10");
             later.set_scanned_end(Offset(end));
             later.restore_progress(Offset(13), &earlier.progress_metadata());
-            assert_eq!(later.copied_end(), Offset(expected), "the target ends at {end}");
+            assert_eq!(
+                later.copied_end(),
+                Offset(expected),
+                "the target ends at {end}"
+            );
         }
     }
 
     #[test]
     fn a_second_run_goes_on_after_the_last_copy() {
-        for (log, expected) in [("", 10), ("x", 10), ("10 14 x", 15), ("10 11 10", 12), ("3", 10)] {
+        for (log, expected) in [
+            ("", 10),
+            ("x", 10),
+            ("10 14 x", 15),
+            ("10 11 10", 12),
+            ("3", 10),
+        ] {
             assert_eq!(origins(log).copied_end(), Offset(expected), "{log}");
         }
     }

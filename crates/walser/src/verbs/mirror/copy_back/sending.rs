@@ -45,7 +45,9 @@ impl CopyProducer {
         codec: Codec,
     ) -> Result<CopyProducer, Failure> {
         let topics = Vec::from_iter(BTreeSet::from_iter(
-            local_ranges.keys().map(|topic_partition| &*topic_partition.topic),
+            local_ranges
+                .keys()
+                .map(|topic_partition| &*topic_partition.topic),
         ));
         // A user who may write need not be allowed to see settings.
         let message_bytes_max = config::fetch_topic_setting(target, &topics, "max.message.bytes")
@@ -85,7 +87,9 @@ impl CopyProducer {
 
         let mut partition_batches = Vec::new();
         for (topic_partition, records) in by_partition {
-            let Some(offset_map) = offset_maps.get(&topic_partition) else { continue };
+            let Some(offset_map) = offset_maps.get(&topic_partition) else {
+                continue;
+            };
             let batches = self.build_batches(&topic_partition, &records, offset_map)?;
             partition_batches.push((topic_partition, batches));
         }
@@ -146,8 +150,10 @@ impl CopyProducer {
         for batch in batches {
             let mut backoff =
                 Backoff::new(self.target.env(), BACKOFF_MIN, BACKOFF_MAX, RETRY_TIMEOUT);
-            while let Err(failure) =
-                self.target.produce_batch(topic_partition, None, batch.clone(), Acks::All).await
+            while let Err(failure) = self
+                .target
+                .produce_batch(topic_partition, None, batch.clone(), Acks::All)
+                .await
             {
                 // Drops the cached metadata, because the leader may have moved.
                 self.target.invalidate_topic(&topic_partition.topic);
@@ -163,26 +169,53 @@ impl CopyProducer {
 /// Estimates the bytes that the copy of a record takes in a batch.
 fn estimated_size(record: &ConsumedRecord) -> usize {
     let len = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
-    let headers: usize =
-        record.headers.iter().map(|header| header.name.len() + len(&header.value)).sum();
+    let headers: usize = record
+        .headers
+        .iter()
+        .map(|header| header.name.len() + len(&header.value))
+        .sum();
     len(&record.key) + len(&record.value) + headers + RECORD_OVERHEAD_BYTES
 }
 
 /// Adds a copy of `record` to `batch`, with a header that names its local offset. The copy also gets the original's message id in a header, so that a consumer that deduplicates by id recognizes it at its new offset. A rebuilt tombstone has no original, and gets no id.
 fn push_copy(batch: &mut BatchBuilder, record: &ConsumedRecord, offset_map: &OffsetMap) {
-    let raw_headers =
-        || record.headers.iter().map(|header| (header.name.as_bytes(), header.value.as_deref()));
+    let raw_headers = || {
+        record
+            .headers
+            .iter()
+            .map(|header| (header.name.as_bytes(), header.value.as_deref()))
+    };
     let original_id = (record.offset != NO_ORIGIN && !raw_headers().any(is_id_header)).then(|| {
-        let derived =
-            derived_id(&record.topic, record.partition, record.offset.0, record.timestamp.0);
-        full_id(&derived, [record.key.as_deref(), record.value.as_deref()], raw_headers())
+        let derived = derived_id(
+            &record.topic,
+            record.partition,
+            record.offset.0,
+            record.timestamp.0,
+        );
+        full_id(
+            &derived,
+            [record.key.as_deref(), record.value.as_deref()],
+            raw_headers(),
+        )
     });
     let origin = offset_map.origin_header(record.offset);
 
-    let other_headers = record.headers.iter().filter(|header| header.name != ORIGIN_HEADER);
+    let other_headers = record
+        .headers
+        .iter()
+        .filter(|header| header.name != ORIGIN_HEADER);
     let mut headers =
         Vec::from_iter(other_headers.map(|header| (header.name.as_str(), header.value.as_deref())));
-    headers.extend(original_id.as_ref().map(|id| (ORIGINAL_ID_HEADER, Some(id.as_bytes()))));
+    headers.extend(
+        original_id
+            .as_ref()
+            .map(|id| (ORIGINAL_ID_HEADER, Some(id.as_bytes()))),
+    );
     headers.push((ORIGIN_HEADER, Some(origin.as_bytes())));
-    batch.push(record.timestamp, record.key.as_deref(), record.value.as_deref(), &headers);
+    batch.push(
+        record.timestamp,
+        record.key.as_deref(),
+        record.value.as_deref(),
+        &headers,
+    );
 }

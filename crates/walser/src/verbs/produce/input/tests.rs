@@ -10,7 +10,12 @@ fn lines(input: &[u8]) -> (Vec<String>, Option<String>) {
     let mut all = Vec::new();
     loop {
         let (chunk, is_last) = lines.read_chunk();
-        all.extend(chunk.lines.iter().map(|line| String::from_utf8_lossy(line).into_owned()));
+        all.extend(
+            chunk
+                .lines
+                .iter()
+                .map(|line| String::from_utf8_lossy(line).into_owned()),
+        );
         if is_last {
             return (all, chunk.failure);
         }
@@ -36,7 +41,10 @@ fn blank_lines_at_the_end_are_none() {
     check(b"\n\n", &[]);
     let mut input = LineReader::new(&b"a\n\r\n\n"[..]).unwrap();
     assert_eq!(
-        (input.read_chunk().0.trailing_blank_lines, input.read_chunk().0.trailing_blank_lines),
+        (
+            input.read_chunk().0.trailing_blank_lines,
+            input.read_chunk().0.trailing_blank_lines
+        ),
         (0, 2)
     );
 }
@@ -55,14 +63,25 @@ fn a_byte_order_mark_is_no_text() {
     }
 
     let half = b"\xff\xfe\x00\xd8a\0";
-    assert!(lines(half).1.is_some_and(|what| what.contains("half a character")));
-    assert!(lines(b"\xff\xfe\0\0a\0\0\0").1.is_some_and(|what| what.contains("UTF-32")));
+    assert!(
+        lines(half)
+            .1
+            .is_some_and(|what| what.contains("half a character"))
+    );
+    assert!(
+        lines(b"\xff\xfe\0\0a\0\0\0")
+            .1
+            .is_some_and(|what| what.contains("UTF-32"))
+    );
 }
 
 #[test]
 fn a_line_without_end_is_refused() {
     let mut input = b"good\n".to_vec();
-    input.resize(input.len() + usize::try_from(LINE_BYTES_MAX).unwrap() + 1, b'x');
+    input.resize(
+        input.len() + usize::try_from(LINE_BYTES_MAX).unwrap() + 1,
+        b'x',
+    );
     let (found, failure) = lines(&input);
     assert_eq!(found, ["good"]);
     assert!(failure.is_some_and(|line| line.contains("is longer than")));

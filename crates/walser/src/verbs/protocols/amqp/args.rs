@@ -70,7 +70,12 @@ pub(crate) struct SetPolicyArgs {
     #[arg(long, value_name = "KIND", default_value = "all", value_parser = ["all", "queues", "classic_queues", "quorum_queues", "streams", "exchanges"])]
     pub(crate) apply_to: String,
     /// The priority. If several policies match, only the policy with the highest priority applies.
-    #[arg(long, value_name = "N", default_value_t = 0, allow_negative_numbers = true)]
+    #[arg(
+        long,
+        value_name = "N",
+        default_value_t = 0,
+        allow_negative_numbers = true
+    )]
     pub(crate) priority: i64,
 }
 
@@ -227,7 +232,12 @@ pub(crate) struct PublishMessageArgs {
     /// The body.
     pub(crate) body: String,
     /// The exchange.
-    #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
+    #[arg(
+        long,
+        value_name = "NAME",
+        default_value = "",
+        hide_default_value = true
+    )]
     pub(crate) exchange: String,
     /// A header. Can be repeated.
     #[arg(long, value_name = "NAME=VALUE", value_parser = parse_text_header)]

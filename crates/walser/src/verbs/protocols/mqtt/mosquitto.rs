@@ -23,9 +23,15 @@ impl ConfigDir<'_> {
         let path = path.trim_matches('"');
         let parts = Vec::from_iter(path.split(['/', '\\']).filter(|part| !part.is_empty()));
         let suffix_paths = (0..parts.len()).map(|start| self.0.join(parts[start..].join("/")));
-        let is_inside = self.0.canonicalize().is_ok_and(|dir| Path::new(path).starts_with(dir));
-        let mut candidates =
-            is_inside.then(|| path.into()).into_iter().chain(suffix_paths).chain([path.into()]);
+        let is_inside = self
+            .0
+            .canonicalize()
+            .is_ok_and(|dir| Path::new(path).starts_with(dir));
+        let mut candidates = is_inside
+            .then(|| path.into())
+            .into_iter()
+            .chain(suffix_paths)
+            .chain([path.into()]);
         candidates
             .find(|candidate: &PathBuf| candidate.exists())
             .ok_or_else(|| format!("{path} is missing; copy it beside the configuration"))
@@ -48,8 +54,10 @@ impl Files for ConfigDir<'_> {
             .map_err(|error| format!("{directory}: {error}"))?
             .into_iter()
             .map(|entry| entry.path());
-        let conf_paths =
-            paths.filter(|path| path.extension().is_some_and(|extension| extension == "conf"));
+        let conf_paths = paths.filter(|path| {
+            path.extension()
+                .is_some_and(|extension| extension == "conf")
+        });
         let mut conf_files =
             Vec::from_iter(conf_paths.map(|path| path.to_string_lossy().into_owned()));
         conf_files.sort_by_key(|path| path.to_lowercase());
@@ -63,22 +71,35 @@ pub(super) async fn import(
     consent: &ImportConsent,
     connection: &ConnectionArgs,
 ) -> Result<(), Failure> {
-    let config_dir =
-        file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let Translation { accounts, settings, mut notes, needs_login, packet_bytes_max } =
-        mosquitto::translate(
-            &importing::read_text_file(file, InvalidUtf8::Replace)?,
-            &mut ConfigDir(config_dir),
-        )
-        .map_err(|error| Failure::usage(format!("{}: {error}", file.display())))?;
+    let config_dir = file
+        .parent()
+        .filter(|parent| !parent.as_os_str().is_empty())
+        .unwrap_or(Path::new("."));
+    let Translation {
+        accounts,
+        settings,
+        mut notes,
+        needs_login,
+        packet_bytes_max,
+    } = mosquitto::translate(
+        &importing::read_text_file(file, InvalidUtf8::Replace)?,
+        &mut ConfigDir(config_dir),
+    )
+    .map_err(|error| Failure::usage(format!("{}: {error}", file.display())))?;
     let node = NodeClient::connect(connection).await?;
-    let mut imported: ImportedAccounts =
-        node.call_admin(Accounts { is_dry_run: true, ..accounts.clone() }).await?;
+    let mut imported: ImportedAccounts = node
+        .call_admin(Accounts {
+            is_dry_run: true,
+            ..accounts.clone()
+        })
+        .await?;
     notes.extend(imported.warnings());
 
     if importing::confirm_import(consent, notes.iter().cloned())? {
-        let all_brokers =
-            ConfigResource { kind: client::ConfigResourceKind::Broker, name: String::new() };
+        let all_brokers = ConfigResource {
+            kind: client::ConfigResourceKind::Broker,
+            name: String::new(),
+        };
         let change = ConfigChange::Set("true".to_owned());
         Admin::new(&crate::verbs::connect(connection).await?)
             .alter_configs(&all_brokers, &[("mqtt.drop.denied", change)])
@@ -98,7 +119,11 @@ pub(super) async fn import(
     }
 
     let mut flags = Vec::from_iter(needs_login.then(|| "--secure".to_owned()));
-    flags.extend(settings.iter().map(|setting| format!("--set {}", output::shell_quote(setting))));
+    flags.extend(
+        settings
+            .iter()
+            .map(|setting| format!("--set {}", output::shell_quote(setting))),
+    );
     let flags = flags.join(" ");
     let last_line = if consent.dry_run {
         importing::DRY_RUN_NOTICE
@@ -110,7 +135,11 @@ pub(super) async fn import(
         imported.added, imported.unchanged
     );
     let report = json!({ "added": imported.added, "unchanged": imported.unchanged, "settings": settings, "secure": needs_login, "notes": notes });
-    Ok(output::print_json_or_text(connection.output, &report, &text)?)
+    Ok(output::print_json_or_text(
+        connection.output,
+        &report,
+        &text,
+    )?)
 }
 
 /// Raises `max.message.bytes` to `bytes` on the existing Kafka topics that MQTT topics map to. Topics that are created later follow `mqtt.max.packet.bytes` by themselves.
@@ -124,7 +153,11 @@ async fn raise_message_size_limits(connection: &ConnectionArgs, bytes: u32) -> R
     let settings = admin.describe_configs(&broker_resource, None).await?;
     // Compared with an empty value, every mapped topic counts as unmapped.
     let mapped_topics = settings.iter().flat_map(|setting| {
-        metadata::unmapped_topics(&setting.name, setting.value.as_deref().unwrap_or_default(), "")
+        metadata::unmapped_topics(
+            &setting.name,
+            setting.value.as_deref().unwrap_or_default(),
+            "",
+        )
     });
     let existing = cluster.topics().await?;
     let topics = Vec::from_iter(

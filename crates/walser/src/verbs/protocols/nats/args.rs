@@ -118,7 +118,11 @@ pub(crate) struct CallArgs {
     /// The subject, such as cart.ada.
     pub(crate) subject: String,
     /// The payload.
-    #[arg(default_value = "", hide_default_value = true, allow_negative_numbers = true)]
+    #[arg(
+        default_value = "",
+        hide_default_value = true,
+        allow_negative_numbers = true
+    )]
     pub(crate) payload: OsString,
     /// A header as NAME=VALUE or 'NAME: VALUE'. Can be repeated.
     #[arg(long, value_name = "NAME=VALUE", value_parser = parse_nats_header)]

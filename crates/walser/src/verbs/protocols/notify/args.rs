@@ -32,10 +32,20 @@ pub(crate) enum NotifyVerb {
         #[command(flatten)]
         of: RecipientArgs,
         /// An accepted template. Can be repeated.
-        #[arg(long, group = "answers", value_name = "TEMPLATE", value_delimiter = ',')]
+        #[arg(
+            long,
+            group = "answers",
+            value_name = "TEMPLATE",
+            value_delimiter = ','
+        )]
         accept: Vec<String>,
         /// A rejected template. Can be repeated.
-        #[arg(long, group = "answers", value_name = "TEMPLATE", value_delimiter = ',')]
+        #[arg(
+            long,
+            group = "answers",
+            value_name = "TEMPLATE",
+            value_delimiter = ','
+        )]
         reject: Vec<String>,
         /// What the user subscribes to.
         #[arg(long)]
@@ -69,7 +79,11 @@ pub(crate) enum NotifyVerb {
         #[arg(long)]
         item: Option<String>,
         /// Only messages for this user.
-        #[arg(long = "to", value_name = "USER", required_unless_present = "all_users")]
+        #[arg(
+            long = "to",
+            value_name = "USER",
+            required_unless_present = "all_users"
+        )]
         recipient: Option<String>,
         /// Cancel the messages of all users.
         #[arg(long, conflicts_with = "recipient")]
@@ -239,8 +253,9 @@ pub(crate) struct MessageArgs {
 }
 
 fn parse_field(text: &str) -> Result<(String, String), &'static str> {
-    let (name, value) =
-        text.split_once('=').ok_or("write FIELD=VALUE, and quote a value with spaces")?;
+    let (name, value) = text
+        .split_once('=')
+        .ok_or("write FIELD=VALUE, and quote a value with spaces")?;
     Ok((name.trim().to_owned(), value.to_owned()))
 }
 

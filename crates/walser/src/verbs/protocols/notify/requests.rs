@@ -16,7 +16,10 @@ pub(super) async fn call_notify_api<T: DeserializeOwned>(
     connection: &ConnectionArgs,
     request: NotifyRequest,
 ) -> Result<T, Failure> {
-    NodeClient::connect(connection).await?.call_admin(request).await
+    NodeClient::connect(connection)
+        .await?
+        .call_admin(request)
+        .await
 }
 
 /// Sends a request, and prints the response as JSON or as `format_text` formats it.
@@ -26,7 +29,11 @@ pub(super) async fn print_response<T: DeserializeOwned + Serialize>(
     format_text: impl Fn(&T) -> String,
 ) -> Result<(), Failure> {
     let response = call_notify_api(connection, request).await?;
-    Ok(output::print_json_or_text(connection.output, &json!(response), &format_text(&response))?)
+    Ok(output::print_json_or_text(
+        connection.output,
+        &json!(response),
+        &format_text(&response),
+    )?)
 }
 
 /// Sends a request without a result, and prints `outcome`, a word such as "deleted".
@@ -71,8 +78,14 @@ pub(super) async fn print_paged<T: DeserializeOwned + Serialize>(
 
 /// Asks `question` on the terminal. Fails after a no, or without a terminal.
 pub(super) fn confirm_deletion(question: &str) -> Result<(), Failure> {
-    confirm_change(&Consent { yes: false, dry_run: false }, &output::escape_control_chars(question))
-        .map(drop)
+    confirm_change(
+        &Consent {
+            yes: false,
+            dry_run: false,
+        },
+        &output::escape_control_chars(question),
+    )
+    .map(drop)
 }
 
 /// The name that JSON gives to a variant.
@@ -81,7 +94,11 @@ pub(super) fn variant_name(variant: &impl Serialize) -> String {
 }
 
 pub(super) fn time_json(ms: i64) -> Value {
-    json!(jiff::Timestamp::from_millisecond(ms).map(|time| format!("{time:.0}")).ok())
+    json!(
+        jiff::Timestamp::from_millisecond(ms)
+            .map(|time| format!("{time:.0}"))
+            .ok()
+    )
 }
 
 /// Converts `FIELD=VALUE` pairs to the values for the fields of a notification template. Fails if a field occurs twice.
@@ -102,21 +119,37 @@ pub(super) fn template_values(values: &[(String, String)]) -> Result<Data, Failu
 
 /// Formats notifications as a table. The last column has the state of the delivery on each channel, with the result of its last attempt.
 pub(super) fn messages_table(messages: &[Message]) -> String {
-    let mut rows = Rows::new(&["id", "user", "template", "item", "state", "due", "deliveries"]);
+    let mut rows = Rows::new(&[
+        "id",
+        "user",
+        "template",
+        "item",
+        "state",
+        "due",
+        "deliveries",
+    ]);
     for message in messages {
         let deliveries =
-            Vec::from_iter(message.deliveries.iter().map(|delivery| match delivery.log.last() {
-                Some(last_attempt) => format!(
-                    "{} {} ({})",
-                    delivery.channel,
-                    variant_name(&delivery.state),
-                    last_attempt.result
-                ),
-                None => format!("{} {}", delivery.channel, variant_name(&delivery.state)),
-            }));
-        let state = message.reason.as_ref().map_or(variant_name(&message.state), |reason| {
-            format!("{} ({reason})", variant_name(&message.state))
-        });
+            Vec::from_iter(
+                message
+                    .deliveries
+                    .iter()
+                    .map(|delivery| match delivery.log.last() {
+                        Some(last_attempt) => format!(
+                            "{} {} ({})",
+                            delivery.channel,
+                            variant_name(&delivery.state),
+                            last_attempt.result
+                        ),
+                        None => format!("{} {}", delivery.channel, variant_name(&delivery.state)),
+                    }),
+            );
+        let state = message
+            .reason
+            .as_ref()
+            .map_or(variant_name(&message.state), |reason| {
+                format!("{} ({reason})", variant_name(&message.state))
+            });
         rows.push([
             json!(message.id),
             json!(message.user),

@@ -20,7 +20,15 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 /// Runs a `walser notify template` subcommand, which stores, shows, previews or deletes the templates of notifications.
 pub(super) async fn run(verb: TemplateVerb) -> Result<(), Failure> {
     match verb {
-        TemplateVerb::Put { of: TemplateArgs { app, template, connection }, file } => {
+        TemplateVerb::Put {
+            of:
+                TemplateArgs {
+                    app,
+                    template,
+                    connection,
+                },
+            file,
+        } => {
             let request = NotifyRequest::PutTemplate(app, template, read_definition(&file)?);
             print_response(&connection, request, |template: &Template| {
                 format!("{} has the version {}\n", template.name, template.version)
@@ -35,7 +43,15 @@ pub(super) async fn run(verb: TemplateVerb) -> Result<(), Failure> {
             )
             .await
         }
-        TemplateVerb::Show { of: TemplateArgs { app, template, connection }, number } => {
+        TemplateVerb::Show {
+            of:
+                TemplateArgs {
+                    app,
+                    template,
+                    connection,
+                },
+            number,
+        } => {
             let template: Template =
                 call_notify_api(&connection, NotifyRequest::Template(app, template, number))
                     .await?;
@@ -44,7 +60,15 @@ pub(super) async fn run(verb: TemplateVerb) -> Result<(), Failure> {
                 OutputFormat::Table => json!(template.definition),
             })?)
         }
-        TemplateVerb::Preview { of: TemplateArgs { app, template, connection }, values } => {
+        TemplateVerb::Preview {
+            of:
+                TemplateArgs {
+                    app,
+                    template,
+                    connection,
+                },
+            values,
+        } => {
             print_response(
                 &connection,
                 NotifyRequest::Preview(app, template, template_values(&values)?),
@@ -52,7 +76,15 @@ pub(super) async fn run(verb: TemplateVerb) -> Result<(), Failure> {
             )
             .await
         }
-        TemplateVerb::Delete { of: TemplateArgs { app, template, connection }, yes } => {
+        TemplateVerb::Delete {
+            of:
+                TemplateArgs {
+                    app,
+                    template,
+                    connection,
+                },
+            yes,
+        } => {
             crate::verbs::backlogs::Backlogs::fetch_for_consumer(&connection, "notices", &app)
                 .await
                 .with_messages()
@@ -62,7 +94,12 @@ pub(super) async fn run(verb: TemplateVerb) -> Result<(), Failure> {
                     "Delete the template {template} with its consents and its messages?"
                 ))?;
             }
-            send_change(&connection, NotifyRequest::DeleteTemplate(app, template), "deleted").await
+            send_change(
+                &connection,
+                NotifyRequest::DeleteTemplate(app, template),
+                "deleted",
+            )
+            .await
         }
     }
 }
@@ -70,11 +107,17 @@ pub(super) async fn run(verb: TemplateVerb) -> Result<(), Failure> {
 /// Reads the definition of a notification template from a JSON file, or from standard input for `-`. Accepts a byte order mark.
 fn read_definition(file: &Path) -> Result<Box<Definition>, Failure> {
     let usage_error = |cause: &dyn std::fmt::Display| {
-        Failure::usage(output::escape_control_chars(&format!("{}: {cause}", file.display())))
+        Failure::usage(output::escape_control_chars(&format!(
+            "{}: {cause}",
+            file.display()
+        )))
     };
     let bytes = if file == Path::new("-") {
         let mut bytes = Vec::new();
-        std::io::stdin().take(FILE_BYTES_MAX).read_to_end(&mut bytes).map(|_| bytes)
+        std::io::stdin()
+            .take(FILE_BYTES_MAX)
+            .read_to_end(&mut bytes)
+            .map(|_| bytes)
     } else {
         env::Env::system().disk.read(file, FILE_BYTES_MAX)
     };
@@ -85,8 +128,15 @@ fn read_definition(file: &Path) -> Result<Box<Definition>, Failure> {
 
 /// Formats notification templates as a table, one row each.
 fn templates_table(templates: &[Template]) -> String {
-    let mut rows = Rows::new(&["name", "version", "kind", "title", "fields", "channels", "banned"]);
-    for Template { name, version, definition } in templates {
+    let mut rows = Rows::new(&[
+        "name", "version", "kind", "title", "fields", "channels", "banned",
+    ]);
+    for Template {
+        name,
+        version,
+        definition,
+    } in templates
+    {
         let fields = Vec::from_iter(definition.fields.iter().map(|field| &field.name));
         rows.push([
             json!(name),

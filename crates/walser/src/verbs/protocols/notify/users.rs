@@ -14,7 +14,10 @@ use crate::output::{self, Rows};
 /// Runs a `walser notify user` subcommand, which lists, shows, updates or erases the recipients of notifications.
 pub(super) async fn run(verb: RecipientVerb) -> Result<(), Failure> {
     match verb {
-        RecipientVerb::List { of: AppArgs { app, connection }, max } => {
+        RecipientVerb::List {
+            of: AppArgs { app, connection },
+            max,
+        } => {
             print_paged(
                 &connection,
                 max,
@@ -23,12 +26,25 @@ pub(super) async fn run(verb: RecipientVerb) -> Result<(), Failure> {
             )
             .await
         }
-        RecipientVerb::Show(RecipientArgs { app, recipient, connection }) => {
-            print_response(&connection, NotifyRequest::Export(app, recipient), format_recipient)
-                .await
+        RecipientVerb::Show(RecipientArgs {
+            app,
+            recipient,
+            connection,
+        }) => {
+            print_response(
+                &connection,
+                NotifyRequest::Export(app, recipient),
+                format_recipient,
+            )
+            .await
         }
         RecipientVerb::Contact {
-            of: RecipientArgs { app, recipient, connection },
+            of:
+                RecipientArgs {
+                    app,
+                    recipient,
+                    connection,
+                },
             email,
             openid,
         } => {
@@ -39,13 +55,25 @@ pub(super) async fn run(verb: RecipientVerb) -> Result<(), Failure> {
             )
             .await
         }
-        RecipientVerb::Erase { of: RecipientArgs { app, recipient, connection }, yes } => {
+        RecipientVerb::Erase {
+            of:
+                RecipientArgs {
+                    app,
+                    recipient,
+                    connection,
+                },
+            yes,
+        } => {
             if !yes {
                 confirm_deletion(&format!("Erase everything about {recipient}?"))?;
             }
             let is_erased: bool =
                 call_notify_api(&connection, NotifyRequest::Erase(app, recipient)).await?;
-            let text = if is_erased { "erased\n" } else { "nothing is stored about this user\n" };
+            let text = if is_erased {
+                "erased\n"
+            } else {
+                "nothing is stored about this user\n"
+            };
             Ok(output::print_json_or_text(
                 connection.output,
                 &json!({ "erased": is_erased }),
@@ -72,14 +100,19 @@ fn recipients_table(users: &[Summary]) -> String {
 
 /// Formats what is stored about a recipient of notifications: contact details, remembered answers, consents, the history of those consents, and messages. A consent's credits are the messages that it still allows.
 fn format_recipient(user: &Export) -> String {
-    let mut facts = vec![format!("notices {}", if user.enabled { "on" } else { "off" })];
+    let mut facts = vec![format!(
+        "notices {}",
+        if user.enabled { "on" } else { "off" }
+    )];
     facts.extend(user.email.iter().map(|email| format!("email {email}")));
     facts.extend(user.openid.iter().map(|openid| format!("openid {openid}")));
-    facts.extend(
-        user.choices
-            .iter()
-            .map(|choice| format!("always {} {}", variant_name(&choice.answer), choice.template)),
-    );
+    facts.extend(user.choices.iter().map(|choice| {
+        format!(
+            "always {} {}",
+            variant_name(&choice.answer),
+            choice.template
+        )
+    }));
 
     let mut consents = Rows::new(&["template", "item", "kind", "credits", "since"]);
     for consent in &user.consents {

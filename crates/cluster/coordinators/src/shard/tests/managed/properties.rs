@@ -63,7 +63,11 @@ impl World {
     fn identity(&self, at: usize) -> String {
         let Client { id, is_classic, .. } = &self.clients[at];
         let is_static = at < 2 && self.kind != GroupType::Share && !is_classic;
-        if is_static { format!("id={id} instance=i{at}") } else { format!("id={id}") }
+        if is_static {
+            format!("id={id} instance=i{at}")
+        } else {
+            format!("id={id}")
+        }
     }
 
     fn beat(&mut self, at: usize, is_lost: bool) {
@@ -105,7 +109,12 @@ impl World {
                 client.working.extend(client.told.clone());
             }
             Err(refused) => {
-                assert_ne!(refused.error, GroupError::InvalidRequest, "{}", refused.message);
+                assert_ne!(
+                    refused.error,
+                    GroupError::InvalidRequest,
+                    "{}",
+                    refused.message
+                );
                 (client.epoch, client.told, client.working, client.reported) = Default::default();
             }
         }
@@ -115,7 +124,10 @@ impl World {
     fn classic_beat(&mut self, at: usize, is_lost: bool) {
         let client = &mut self.clients[at];
         let driver = &mut self.driver;
-        if driver.describe(self.kind).is_none_or(|group| group.members.is_empty()) {
+        if driver
+            .describe(self.kind)
+            .is_none_or(|group| group.members.is_empty())
+        {
             // Its join would make the group a classic one.
             return *client = Client::default();
         }
@@ -137,7 +149,9 @@ impl World {
             units.retain(|unit| size(unit) > Some(&unit.partition));
         }
 
-        let GroupRequest::Join(mut join) = request("join", 0) else { unreachable!() };
+        let GroupRequest::Join(mut join) = request("join", 0) else {
+            unreachable!()
+        };
         join.protocols[0].metadata = owning(SUBSCRIPTIONS[client.subscription].1, &client.working);
         client.reported = None;
         if let GroupReply::Join(Ok(joined)) = driver.ask(GroupRequest::Join(join))
@@ -160,17 +174,28 @@ impl World {
     fn step(&mut self) -> Result<(), &'static str> {
         let at = self.roll(5);
         let written = self.driver.log.len();
-        let subscription = self.roll(if self.kind == GroupType::Consumer { 4 } else { 3 });
+        let subscription = self.roll(if self.kind == GroupType::Consumer {
+            4
+        } else {
+            3
+        });
         match self.roll(30) {
             _ if self.clients[at].id.is_empty() => {
                 let is_classic = self.kind == GroupType::Consumer && self.roll(3) == 0;
                 let id = format!("m{}", self.dice.1);
-                self.clients[at] = Client { id, is_classic, subscription, ..Client::default() };
+                self.clients[at] = Client {
+                    id,
+                    is_classic,
+                    subscription,
+                    ..Client::default()
+                };
             }
             0 => self.clients[at] = Client::default(),
             1 | 2 => {
                 let line = format!("{} epoch=-{}", self.identity(at), 1 + usize::from(at < 2));
-                let _ = self.driver.beat(heartbeat(self.kind, "g", &Words::of(&line)));
+                let _ = self
+                    .driver
+                    .beat(heartbeat(self.kind, "g", &Words::of(&line)));
                 self.clients[at] = Client::default();
             }
             3 => {
@@ -216,12 +241,19 @@ impl World {
         log.reverse();
         log.extend(newer);
         self.driver.restart();
-        if state(&self.driver) == before { Ok(()) } else { Err("the replay differs") }
+        if state(&self.driver) == before {
+            Ok(())
+        } else {
+            Err("the replay differs")
+        }
     }
 
     fn check_owners(&self) -> Result<(), &'static str> {
         self.driver.shard.check();
-        let Some(group) = self.driver.describe(self.kind).filter(|_| self.kind != GroupType::Share)
+        let Some(group) = self
+            .driver
+            .describe(self.kind)
+            .filter(|_| self.kind != GroupType::Share)
         else {
             return Ok(());
         };
@@ -254,8 +286,12 @@ impl World {
             }
         }
 
-        let running =
-            || self.clients.iter().enumerate().filter(|(_, client)| !client.id.is_empty());
+        let running = || {
+            self.clients
+                .iter()
+                .enumerate()
+                .filter(|(_, client)| !client.id.is_empty())
+        };
         let mut expected = AssignmentUnits::new();
         for (at, client) in running() {
             let size = |name: &str| self.driver.cluster.sizes.get(name).copied().unwrap_or(0);
@@ -264,9 +300,9 @@ impl World {
             let usable = match self.kind {
                 GroupType::Streams if has_peer => parse_units(self.kind, "0:0,1,2,3+~0:0,1,2,3"),
                 GroupType::Streams => parse_units(self.kind, "0:0,1,2,3"),
-                _ => {
-                    topics.flat_map(|t| UnitSource::Topic(topic_id(t)).units(0..size(t))).collect()
-                }
+                _ => topics
+                    .flat_map(|t| UnitSource::Topic(topic_id(t)).units(0..size(t)))
+                    .collect(),
             };
             if !client.working.is_subset(&usable) {
                 return Err("the group does not converge");
@@ -274,11 +310,19 @@ impl World {
             expected.extend(usable);
         }
 
-        let worked: AssignmentUnits =
-            running().flat_map(|(_, client)| client.working.clone()).collect();
-        let state = self.driver.describe(self.kind).map_or(GroupState::Empty, |group| group.state);
+        let worked: AssignmentUnits = running()
+            .flat_map(|(_, client)| client.working.clone())
+            .collect();
+        let state = self
+            .driver
+            .describe(self.kind)
+            .map_or(GroupState::Empty, |group| group.state);
         let is_settled = matches!(state, GroupState::Stable | GroupState::Empty);
-        if is_settled && worked == expected { Ok(()) } else { Err("the group does not converge") }
+        if is_settled && worked == expected {
+            Ok(())
+        } else {
+            Err("the group does not converge")
+        }
     }
 }
 
@@ -288,8 +332,16 @@ fn run(kind: GroupType, seed: u64, bug: Option<Bug>) -> Result<(), &'static str>
     rules.standby_replicas = 1;
     rules.allows_downgrade = false;
     rules.assignment_interval = Duration::from_secs(seed % 2);
-    ["t", "u", "log"].iter().for_each(|name| driver.set_topic(name, 4));
-    let mut world = World { kind, bug, dice: (seed, 0), driver, clients: Default::default() };
+    ["t", "u", "log"]
+        .iter()
+        .for_each(|name| driver.set_topic(name, 4));
+    let mut world = World {
+        kind,
+        bug,
+        dice: (seed, 0),
+        driver,
+        clients: Default::default(),
+    };
     (0..200).try_for_each(|_| world.step())?;
     world.settle()?;
     world.replay()
@@ -307,11 +359,30 @@ fn random_members_never_share_a_unit_and_converge() {
 #[test]
 fn planted_bugs_are_found() {
     for (kind, bug, finding) in [
-        (GroupType::Consumer, Bug::ConfirmsBeforeRevoking, "a unit has two owners"),
-        (GroupType::Streams, Bug::ConfirmsBeforeRevoking, "a process has a task twice"),
-        (GroupType::Consumer, Bug::LogLosesTombstones, "the replay differs"),
-        (GroupType::Share, Bug::NeverRevokes, "the group does not converge"),
+        (
+            GroupType::Consumer,
+            Bug::ConfirmsBeforeRevoking,
+            "a unit has two owners",
+        ),
+        (
+            GroupType::Streams,
+            Bug::ConfirmsBeforeRevoking,
+            "a process has a task twice",
+        ),
+        (
+            GroupType::Consumer,
+            Bug::LogLosesTombstones,
+            "the replay differs",
+        ),
+        (
+            GroupType::Share,
+            Bug::NeverRevokes,
+            "the group does not converge",
+        ),
     ] {
-        assert!((0..100).any(|seed| run(kind, seed, Some(bug)) == Err(finding)), "{finding}");
+        assert!(
+            (0..100).any(|seed| run(kind, seed, Some(bug)) == Err(finding)),
+            "{finding}"
+        );
     }
 }

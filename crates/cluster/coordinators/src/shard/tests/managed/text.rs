@@ -60,9 +60,15 @@ pub(in crate::shard) fn parse_units(kind: GroupType, text: &str) -> AssignmentUn
 }
 
 fn parse_topology(text: &str) -> Topology {
-    let topic = |name: &str| InternalTopic { name: name.into(), ..InternalTopic::default() };
+    let topic = |name: &str| InternalTopic {
+        name: name.into(),
+        ..InternalTopic::default()
+    };
     let subtopologies = text.split('+').enumerate().map(|(number, words)| {
-        let mut sub = Subtopology { id: number.to_string().into(), ..Subtopology::default() };
+        let mut sub = Subtopology {
+            id: number.to_string().into(),
+            ..Subtopology::default()
+        };
         for word in words.split(',') {
             match word.split_at(1) {
                 ("<", name) => sub.repartition_sources.push(topic(name)),
@@ -78,12 +84,17 @@ fn parse_topology(text: &str) -> Topology {
         }
         sub
     });
-    Topology { epoch: 0, subtopologies: subtopologies.collect() }
+    Topology {
+        epoch: 0,
+        subtopologies: subtopologies.collect(),
+    }
 }
 
 /// The command `cluster`: topics as `name:partitions`, and settings.
 pub(in crate::shard) fn configure(cluster: &mut TestCluster, words: &Words<'_>) {
-    words.partitions().for_each(|(name, size, _)| cluster.set_topic(name, size));
+    words
+        .partitions()
+        .for_each(|(name, size, _)| cluster.set_topic(name, size));
     let rules = &mut cluster.rules;
     for (key, value) in words.0.iter().filter_map(|word| word.split_once('=')) {
         match key {
@@ -101,12 +112,17 @@ pub(in crate::shard) fn configure(cluster: &mut TestCluster, words: &Words<'_>) 
 pub(in crate::shard) fn to_assignment(units: &AssignmentUnits) -> Vec<u8> {
     let topics = AssignmentUnit::group_by_source(units).into_iter();
     schema::subscription::encode_assignment(
-        &topics.map(|(s, numbers)| (topic_name(s.topic().unwrap()).into(), numbers)).collect(),
+        &topics
+            .map(|(s, numbers)| (topic_name(s.topic().unwrap()).into(), numbers))
+            .collect(),
     )
 }
 
 pub(in crate::shard) fn from_assignment(bytes: &[u8]) -> Option<AssignmentUnits> {
-    let topics = schema::subscription::decode_assignment(bytes).ok()?.0.into_iter();
+    let topics = schema::subscription::decode_assignment(bytes)
+        .ok()?
+        .0
+        .into_iter();
     Some(
         topics
             .flat_map(|(name, numbers)| UnitSource::Topic(topic_id(&name)).units(numbers))
@@ -118,23 +134,34 @@ pub(in crate::shard) fn from_assignment(bytes: &[u8]) -> Option<AssignmentUnits>
 pub(in crate::shard) fn owning(topics: &[&str], owned: &AssignmentUnits) -> Arc<[u8]> {
     let plain = subscription(topics);
     let list = to_assignment(owned);
-    [&plain[..plain.len() - 10], &list[2..list.len() - 4], &[0xff; 6]].concat().into()
+    [
+        &plain[..plain.len() - 10],
+        &list[2..list.len() - 4],
+        &[0xff; 6],
+    ]
+    .concat()
+    .into()
 }
 
 pub(in crate::shard) fn units(units: &AssignmentUnits) -> String {
-    let sources = AssignmentUnit::group_by_source(units).into_iter().map(|(source, numbers)| {
-        let numbers = Vec::from_iter(numbers.iter().map(i32::to_string)).join(",");
-        match source {
-            UnitSource::Topic(id) => format!("{}:{numbers}", topic_name(*id)),
-            UnitSource::Active(id) => format!("{id}:{numbers}"),
-            UnitSource::Standby(id) => format!("~{id}:{numbers}"),
-        }
-    });
+    let sources = AssignmentUnit::group_by_source(units)
+        .into_iter()
+        .map(|(source, numbers)| {
+            let numbers = Vec::from_iter(numbers.iter().map(i32::to_string)).join(",");
+            match source {
+                UnitSource::Topic(id) => format!("{}:{numbers}", topic_name(*id)),
+                UnitSource::Active(id) => format!("{id}:{numbers}"),
+                UnitSource::Standby(id) => format!("~{id}:{numbers}"),
+            }
+        });
     Vec::from_iter(sources).join("+")
 }
 
 pub(in crate::shard) fn accepted(reply: &HeartbeatReply) -> String {
-    let assignment = reply.assignment.as_ref().map(|all| format!(" assignment=[{}]", units(all)));
+    let assignment = reply
+        .assignment
+        .as_ref()
+        .map(|all| format!(" assignment=[{}]", units(all)));
     let mut lines = vec![format!(
         "epoch={} next={:?}{}",
         reply.epoch,
@@ -143,15 +170,26 @@ pub(in crate::shard) fn accepted(reply: &HeartbeatReply) -> String {
     )];
 
     let streams = &reply.streams;
-    lines.extend(streams.statuses.iter().map(|(status, detail)| format!("{status:?}: {detail}")));
     lines.extend(
-        streams.topics_to_create.iter().map(|t| format!("create {}:{}", t.name, t.partitions)),
+        streams
+            .statuses
+            .iter()
+            .map(|(status, detail)| format!("{status:?}: {detail}")),
+    );
+    lines.extend(
+        streams
+            .topics_to_create
+            .iter()
+            .map(|t| format!("create {}:{}", t.name, t.partitions)),
     );
 
     for at in streams.endpoints.as_deref().unwrap_or_default() {
         let epoch = streams.endpoints_epoch;
         let host = &at.endpoint.host;
-        lines.push(format!("endpoints={epoch} {host} {:?} {:?}", at.active, at.standby));
+        lines.push(format!(
+            "endpoints={epoch} {host} {:?} {:?}",
+            at.active, at.standby
+        ));
     }
     lines.join("\n")
 }
@@ -160,7 +198,12 @@ pub(in crate::shard) fn accepted(reply: &HeartbeatReply) -> String {
 pub(in crate::shard) fn summary(group: &ManagedGroupDescription) -> String {
     let mut line = format!("{} epoch={}", group.state, group.epoch);
     for member in &group.members {
-        line += &format!(" {}@{}[{}]", member.id, member.epoch, units(&member.assigned));
+        line += &format!(
+            " {}@{}[{}]",
+            member.id,
+            member.epoch,
+            units(&member.assigned)
+        );
         if member.target != member.assigned {
             line += &format!(">[{}]", units(&member.target));
         }

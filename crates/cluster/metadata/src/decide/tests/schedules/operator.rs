@@ -23,11 +23,23 @@ impl World {
     /// The node's last process did not stop in order. Its folder may be a snapshot that was rolled back.
     pub(super) fn report_crash(&mut self, node: NodeId) {
         let previous = self.image.broker(node).map(|broker| broker.epoch);
-        let loss = DataLossReport::Crash { is_relaxed: self.chance(3) };
-        self.run(&Operation::ReportLoss { node, previous_epoch: previous, loss }, Expect::Anything);
+        let loss = DataLossReport::Crash {
+            is_relaxed: self.chance(3),
+        };
+        self.run(
+            &Operation::ReportLoss {
+                node,
+                previous_epoch: previous,
+                loss,
+            },
+            Expect::Anything,
+        );
         for topic in self.image.topics() {
-            let replicated = (0..).zip(&topic.partitions).filter(|(_, it)| it.replicas.len() > 1);
-            self.crashed.extend(replicated.map(|(number, _)| ((topic.id, number), node)));
+            let replicated = (0..)
+                .zip(&topic.partitions)
+                .filter(|(_, it)| it.replicas.len() > 1);
+            self.crashed
+                .extend(replicated.map(|(number, _)| ((topic.id, number), node)));
         }
     }
 
@@ -57,13 +69,20 @@ impl World {
     /// All nodes lose power, and all but `off` start again.
     pub(super) fn cut_power(&mut self, off: NodeId) {
         let nodes: Vec<NodeId> = self.image.brokers().map(|broker| broker.id).collect();
-        nodes.into_iter().filter(|node| *node != off).for_each(|node| self.start(node));
+        nodes
+            .into_iter()
+            .filter(|node| *node != off)
+            .for_each(|node| self.start(node));
         self.fence(off);
     }
 
     fn any_led(&self) -> Option<PartitionAtEpoch> {
         let ((topic, partition), now) = self.any_partition()?;
-        Some(PartitionAtEpoch { topic, partition, leader_epoch: now.leader_epoch.0 })
+        Some(PartitionAtEpoch {
+            topic,
+            partition,
+            leader_epoch: now.leader_epoch.0,
+        })
     }
 
     pub(super) fn force(&mut self, node: NodeId) {
@@ -118,14 +137,19 @@ impl World {
     pub(super) fn settle_some(&mut self) {
         let Some(led) = self.any_led() else { return };
         let offset = i64::try_from(self.image.version()).unwrap();
-        self.run(&Operation::RecordReplicatedOffsets(vec![(led, offset)]), Expect::Anything);
+        self.run(
+            &Operation::RecordReplicatedOffsets(vec![(led, offset)]),
+            Expect::Anything,
+        );
     }
 
     pub(super) fn change_min_in_sync(&mut self) {
         let edit = ConfigEdit::Set((1 + self.below(3)).to_string());
         let change = ConfigChange::Incremental(vec![("min.insync.replicas".to_owned(), edit)]);
-        let alterations =
-            vec![ConfigAlteration { resource: ConfigResource::ClusterDefault, change }];
+        let alterations = vec![ConfigAlteration {
+            resource: ConfigResource::ClusterDefault,
+            change,
+        }];
         self.run(&Operation::AlterConfigs { alterations }, Expect::Anything);
 
         for topic in self.image.topics() {
@@ -151,8 +175,10 @@ pub(super) fn wrong_safety(
 ) -> Option<&'static str> {
     let old_topic = before.topic_by_id(topic.id)?;
     let old = old_topic.partition(number)?;
-    let only_leave =
-        matches!(operation, Operation::FenceBroker { .. } | Operation::AlterPartitions { .. });
+    let only_leave = matches!(
+        operation,
+        Operation::FenceBroker { .. } | Operation::AlterPartitions { .. }
+    );
     let kept = old
         .isr_and_elr()
         .count()
@@ -173,5 +199,8 @@ pub(super) fn wrong_safety(
                 || old.is_fully_in_sync(),
         ),
     ];
-    rules.into_iter().find(|(_, holds)| !holds).map(|(rule, _)| rule)
+    rules
+        .into_iter()
+        .find(|(_, holds)| !holds)
+        .map(|(rule, _)| rule)
 }

@@ -6,7 +6,11 @@ use crate::machine::is_committed;
 impl World {
     /// Checks the invariants that the last event at `node` may have broken, including that every electable replica has stored all committed records. Also adds the event to the hash of the schedule.
     pub(super) fn check(&mut self, node: usize) -> Result<(), String> {
-        self.summary.hash = self.summary.hash.rotate_left(5).wrapping_mul(0x9e37_79b9_7f4a_7c15)
+        self.summary.hash = self
+            .summary
+            .hash
+            .rotate_left(5)
+            .wrapping_mul(0x9e37_79b9_7f4a_7c15)
             ^ u64::try_from(self.nodes[node].log.end()).unwrap()
             ^ u64::try_from(self.nodes[node].replica.high_watermark().0).unwrap() << 20;
         if self.is_forked {
@@ -18,7 +22,9 @@ impl World {
         let image = &self.controller.latest().image;
         let committed = i64::try_from(self.committed.len()).unwrap();
         for member in image.isr_and_elr().map(node_index) {
-            let Node { log, is_log_lost, .. } = &self.nodes[member];
+            let Node {
+                log, is_log_lost, ..
+            } = &self.nodes[member];
             let stored_end = log.ends(self.is_relaxed).stored_end.0;
             if !is_log_lost && stored_end < committed {
                 return Err(format!(
@@ -31,18 +37,29 @@ impl World {
 
     /// Checks that a new process starts with at least the high watermark that its predecessor checkpointed.
     pub(super) fn check_restored_checkpoint(&self, node: usize) -> Result<(), String> {
-        let Node { replica, checkpoint: saved, log, .. } = &self.nodes[node];
+        let Node {
+            replica,
+            checkpoint: saved,
+            log,
+            ..
+        } = &self.nodes[node];
         match replica.high_watermark() {
-            high_watermark if high_watermark.0 < saved.0.min(log.end()) => {
-                Err(format!("node {node} saved {saved}, and starts at {high_watermark}"))
-            }
+            high_watermark if high_watermark.0 < saved.0.min(log.end()) => Err(format!(
+                "node {node} saved {saved}, and starts at {high_watermark}"
+            )),
             _ => Ok(()),
         }
     }
 
     /// Checks that the records below the node's high watermark are the ones that any node has ever shown there, and that enough nodes have stored each newly committed one.
     fn check_high_watermark(&mut self, node: usize) -> Result<(), String> {
-        let Node { is_up: true, log, replica, verified_end: compared, .. } = &self.nodes[node]
+        let Node {
+            is_up: true,
+            log,
+            replica,
+            verified_end: compared,
+            ..
+        } = &self.nodes[node]
         else {
             return Ok(());
         };
@@ -90,13 +107,29 @@ impl World {
 
     /// Acknowledges the node's pending records that are committed, and checks that each is really the committed record at its offset.
     fn check_acks(&mut self, node: usize) -> Result<(), String> {
-        let World { nodes, committed, summary, .. } = self;
-        let Node { is_up: true, replica, pending_acks: waits, .. } = &mut nodes[node] else {
+        let World {
+            nodes,
+            committed,
+            summary,
+            ..
+        } = self;
+        let Node {
+            is_up: true,
+            replica,
+            pending_acks: waits,
+            ..
+        } = &mut nodes[node]
+        else {
             return Ok(());
         };
         let mut mismatch = None;
         waits.retain(|(end, epoch, value)| {
-            match is_committed(*end, *epoch, replica.high_watermark(), replica.leader_epoch()) {
+            match is_committed(
+                *end,
+                *epoch,
+                replica.high_watermark(),
+                replica.leader_epoch(),
+            ) {
                 Some(true) => {
                     let offset = usize::try_from(end.0 - 1).unwrap();
                     if committed.get(offset) != Some(value) {
@@ -133,7 +166,10 @@ impl World {
                 || state.replica.high_watermark().0 != end
                 || !state.pending_acks.is_empty()
             {
-                return Err(format!("after the recovery: node {node}: {}", self.describe(node)));
+                return Err(format!(
+                    "after the recovery: node {node}: {}",
+                    self.describe(node)
+                ));
             }
         }
         Ok(())

@@ -18,14 +18,26 @@ impl World {
     }
 
     pub(super) fn save_high_watermark(&mut self, node: usize) {
-        if let Node { is_up: true, replica, checkpoint: saved, .. } = &mut self.nodes[node] {
+        if let Node {
+            is_up: true,
+            replica,
+            checkpoint: saved,
+            ..
+        } = &mut self.nodes[node]
+        {
             *saved = replica.high_watermark_to_checkpoint();
         }
     }
 
     /// Copies the node's data directory as a crash would leave it, whether or not the node runs.
     pub(super) fn back_up(&mut self, node: usize) {
-        let Node { is_log_lost: false, log, checkpoint: saved, backup, .. } = &mut self.nodes[node]
+        let Node {
+            is_log_lost: false,
+            log,
+            checkpoint: saved,
+            backup,
+            ..
+        } = &mut self.nodes[node]
         else {
             return;
         };
@@ -38,7 +50,9 @@ impl World {
 
     /// Kills the node, and replaces its data directory with its backup.
     pub(super) fn restore(&mut self, node: usize) -> Result<(), String> {
-        let Some((copy, saved)) = self.nodes[node].backup.clone() else { return Ok(()) };
+        let Some((copy, saved)) = self.nodes[node].backup.clone() else {
+            return Ok(());
+        };
         if !self.may_fork && !self.has_other_copy(node) {
             return Ok(());
         }
@@ -57,7 +71,11 @@ impl World {
         restored.checkpoint = saved;
         restored.is_log_lost = !self.may_fork;
         restored.was_log_lost = true;
-        if self.random_below(2) == 0 { self.restart(node) } else { Ok(()) }
+        if self.random_below(2) == 0 {
+            self.restart(node)
+        } else {
+            Ok(())
+        }
     }
 
     /// All nodes crash, and all but `off` start again.
@@ -74,10 +92,20 @@ impl World {
     pub(super) fn compact(&mut self, node: usize) {
         let image = &self.controller.latest().image;
         let newest = self.controller.versions.len() - 1;
-        let Node { is_up: true, replica, log, version, .. } = &mut self.nodes[node] else { return };
+        let Node {
+            is_up: true,
+            replica,
+            log,
+            version,
+            ..
+        } = &mut self.nodes[node]
+        else {
+            return;
+        };
         if *version == newest && image.is_fully_in_sync() {
-            log.compacted =
-                log.compacted.max(image.election_state.replicated_offset().0.min(log.end()));
+            log.compacted = log
+                .compacted
+                .max(image.election_state.replicated_offset().0.min(log.end()));
         }
         if matches!(replica.role(), Role::Leader(_)) && replica.high_watermark() > Offset::ZERO {
             self.controller.settle(replica.high_watermark());

@@ -17,8 +17,15 @@ impl ChannelState {
     /// Returns how much of the channel's shared prefetch a subscription may ask for. While some wait for it, only the first of them may. `None` if the channel has no such limit.
     pub fn shared_prefetch_for(&self, id: SubscriptionId) -> Option<u32> {
         let used = u32::try_from(self.unsettled.prefetch_used()).unwrap_or(u32::MAX);
-        let may_request = self.prefetch_waiters.front().is_none_or(|first| *first == id);
-        let free = if may_request { self.shared_prefetch.saturating_sub(used) } else { 0 };
+        let may_request = self
+            .prefetch_waiters
+            .front()
+            .is_none_or(|first| *first == id);
+        let free = if may_request {
+            self.shared_prefetch.saturating_sub(used)
+        } else {
+            0
+        };
         (self.shared_prefetch > 0).then_some(free)
     }
 
@@ -48,7 +55,10 @@ impl ChannelState {
     pub(super) fn advance_prefetch_waiters(&mut self) {
         let is_full = self.is_prefetch_full();
         while let Some(id) = self.prefetch_waiters.front() {
-            let first_waiter = self.subscriptions.get_mut(id).filter(|state| !state.is_stopped());
+            let first_waiter = self
+                .subscriptions
+                .get_mut(id)
+                .filter(|state| !state.is_stopped());
             if let Some(subscription) = first_waiter {
                 // All messages that were on their way are given back first, so the order holds.
                 if !subscription.has_received_all() || !subscription.buffer.is_empty() {
@@ -67,8 +77,14 @@ impl ChannelState {
 
     /// Removes the first subscription that waits for the channel's shared prefetch, so that it competes with the others again.
     pub(super) fn pop_prefetch_waiter(&mut self) {
-        let Some(id) = self.prefetch_waiters.pop_front() else { return };
-        match self.subscriptions.get_mut(&id).filter(|state| !state.is_stopped()) {
+        let Some(id) = self.prefetch_waiters.pop_front() else {
+            return;
+        };
+        match self
+            .subscriptions
+            .get_mut(&id)
+            .filter(|state| !state.is_stopped())
+        {
             Some(subscription) if subscription.is_paused() => self.paused.push(id),
             Some(subscription) => subscription.set_flow_state(FlowState::Flowing),
             None => {}
@@ -77,6 +93,8 @@ impl ChannelState {
     }
 
     fn wake_partitions(&mut self) {
-        self.subscriptions.values_mut().for_each(SubscriptionState::wake_tasks);
+        self.subscriptions
+            .values_mut()
+            .for_each(SubscriptionState::wake_tasks);
     }
 }

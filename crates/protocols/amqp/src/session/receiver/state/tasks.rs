@@ -28,13 +28,21 @@ impl ChannelState {
         &mut self,
         subscribed: SubscribedPartition,
     ) -> Option<(SubscriptionOptions, Vec<DeliveredRange>)> {
-        let SubscribedPartition { subscription: id, partition } = subscribed;
+        let SubscribedPartition {
+            subscription: id,
+            partition,
+        } = subscribed;
         let subscription = self.subscriptions.get_mut(&id)?;
 
         // The new dispatcher delivers the partition's buffered messages again.
-        subscription.buffer.retain(|entry| entry.partition != partition);
-        subscription.buffer_bytes =
-            subscription.buffer.iter().map(|entry| entry.dispatched.record.len()).sum();
+        subscription
+            .buffer
+            .retain(|entry| entry.partition != partition);
+        subscription.buffer_bytes = subscription
+            .buffer
+            .iter()
+            .map(|entry| entry.dispatched.record.len())
+            .sum();
 
         let old_state = std::mem::take(&mut subscription.partitions[partition]);
         let mut settlements = Vec::from_iter(old_state.unconfirmed_settlements().cloned());
@@ -64,7 +72,13 @@ impl ChannelState {
         };
 
         let is_transient = subscription.options.is_transient || subscription.is_stopped();
-        Some((SubscriptionOptions { is_transient, ..subscription.options.clone() }, claims))
+        Some((
+            SubscriptionOptions {
+                is_transient,
+                ..subscription.options.clone()
+            },
+            claims,
+        ))
     }
 
     /// Records that the dispatcher of a partition has accepted the consumer.
@@ -82,15 +96,26 @@ impl ChannelState {
         leader_epoch: i32,
         messages: Vec<DispatchedRecord>,
     ) {
-        let SubscribedPartition { subscription: id, partition } = subscribed;
-        let Some(subscription) = self.subscriptions.get_mut(&id) else { return };
+        let SubscribedPartition {
+            subscription: id,
+            partition,
+        } = subscribed;
+        let Some(subscription) = self.subscriptions.get_mut(&id) else {
+            return;
+        };
 
         subscription.partitions[partition].received_count += messages.len() as u64;
         subscription.partitions[partition].buffered_count +=
             u32::try_from(messages.len()).unwrap_or(0);
-        subscription.buffer_bytes +=
-            messages.iter().map(|message| message.record.len()).sum::<usize>();
-        let entry = |dispatched| BufferedMessage { partition, leader_epoch, dispatched };
+        subscription.buffer_bytes += messages
+            .iter()
+            .map(|message| message.record.len())
+            .sum::<usize>();
+        let entry = |dispatched| BufferedMessage {
+            partition,
+            leader_epoch,
+            dispatched,
+        };
         subscription.buffer.extend(messages.into_iter().map(entry));
         self.may_have_buffered = true;
 
@@ -112,7 +137,9 @@ impl ChannelState {
         };
         let needs_drain = subscription.needs_drain();
         let partition = &mut subscription.partitions[subscribed.partition];
-        let Some(update) = partition.in_flight_update.take() else { return };
+        let Some(update) = partition.in_flight_update.take() else {
+            return;
+        };
 
         let completes_drain = update.is_drain && needs_drain && !partition.needs_drain;
         if update.is_cancel || completes_drain {
@@ -128,7 +155,9 @@ impl ChannelState {
 
     /// Stops a subscription that cannot go on, and tells the channel. Its consumers stay attached until the client has settled their messages.
     pub fn fail_subscription(&mut self, id: SubscriptionId, error: Error) {
-        let Some(subscription) = self.subscriptions.get(&id) else { return };
+        let Some(subscription) = self.subscriptions.get(&id) else {
+            return;
+        };
         if subscription.is_stopped() {
             return;
         }
@@ -151,7 +180,9 @@ impl ChannelState {
         {
             let partition = &subscription.partitions[subscribed.partition];
             let loses_settlement = partition.awaits_sync()
-                || partition.unconfirmed_settlements().any(|(_, outcome)| outcome.is_final());
+                || partition
+                    .unconfirmed_settlements()
+                    .any(|(_, outcome)| outcome.is_final());
             if loses_settlement {
                 self.lost_settlements += 1;
             }

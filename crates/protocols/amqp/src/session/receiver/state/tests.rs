@@ -9,9 +9,15 @@ fn subscribed(allowance: FlowControl) -> (ChannelState, SubscribedPartition) {
     let mut state = ChannelState::default();
     let mut subscription = SubscriptionState::new(None, SubscriptionOptions::default(), allowance);
     subscription.partitions.push(PartitionState::default());
-    let place = SubscribedPartition { subscription: state.add(subscription), partition: 0 };
+    let place = SubscribedPartition {
+        subscription: state.add(subscription),
+        partition: 0,
+    };
     state.on_attached(place);
-    assert!(matches!(state.attach_result(place.subscription), Some(Ok(()))));
+    assert!(matches!(
+        state.attach_result(place.subscription),
+        Some(Ok(()))
+    ));
     (state, place)
 }
 
@@ -30,15 +36,24 @@ fn arrive(state: &mut ChannelState, place: SubscribedPartition, offsets: std::op
 
 fn update(state: &mut ChannelState, place: SubscribedPartition) -> Option<Arc<ConsumerUpdate>> {
     let shared = state.shared_prefetch_for(place.subscription);
-    state.subscription(place.subscription).unwrap().next_update(0, shared)
+    state
+        .subscription(place.subscription)
+        .unwrap()
+        .next_update(0, shared)
 }
 
 fn range(offsets: std::ops::Range<i64>) -> DeliveredRange {
-    DeliveredRange { offsets, priority_level: 0, epoch: 7 }
+    DeliveredRange {
+        offsets,
+        priority_level: 0,
+        epoch: 7,
+    }
 }
 
 fn handed_out(state: &mut ChannelState, max: usize) -> usize {
-    std::iter::from_fn(|| state.next_event(Duration::ZERO)).take(max).count()
+    std::iter::from_fn(|| state.next_event(Duration::ZERO))
+        .take(max)
+        .count()
 }
 
 #[test]
@@ -52,7 +67,10 @@ fn settlements_are_joined_and_raise_the_limit() {
 
     state.settle(0..=2, Outcome::Accept, None);
     let sent = update(&mut state, place).unwrap();
-    assert_eq!((sent.send_limit, &sent.settlements), (5, &vec![(range(10..12), Outcome::Accept)]));
+    assert_eq!(
+        (sent.send_limit, &sent.settlements),
+        (5, &vec![(range(10..12), Outcome::Accept)])
+    );
     assert!(!state.is_flushed());
 
     state.on_update_confirmed(place, 3, 0);
@@ -76,9 +94,19 @@ fn a_new_dispatcher_gets_the_claims_and_the_unanswered_settlements() {
     let sent = update(&mut state, place).unwrap();
     assert_eq!(
         (sent.send_limit, &sent.settlements),
-        (3, &vec![(range(10..11), Outcome::Accept), (range(12..13), Outcome::Reject)])
+        (
+            3,
+            &vec![
+                (range(10..11), Outcome::Accept),
+                (range(12..13), Outcome::Reject)
+            ]
+        )
     );
-    assert_eq!(handed_out(&mut state, 9), 0, "the new dispatcher delivers the fourth again");
+    assert_eq!(
+        handed_out(&mut state, 9),
+        0,
+        "the new dispatcher delivers the fourth again"
+    );
 }
 
 #[test]
@@ -90,7 +118,13 @@ fn a_close_counts_only_the_deliveries_that_the_client_has_seen() {
     let sent = update(&mut state, place).unwrap();
     assert_eq!(
         (sent.is_leaving, &sent.settlements),
-        (true, &vec![(range(10..11), Outcome::Requeue), (range(11..13), Outcome::Release)])
+        (
+            true,
+            &vec![
+                (range(10..11), Outcome::Requeue),
+                (range(11..13), Outcome::Release)
+            ]
+        )
     );
 }
 
@@ -107,7 +141,10 @@ fn a_stalled_subscription_gives_all_back_before_it_asks_again() {
 
     state.on_update_confirmed(place, 3, 0);
     assert_eq!(
-        (handed_out(&mut state, 9), update(&mut state, place).is_none()),
+        (
+            handed_out(&mut state, 9),
+            update(&mut state, place).is_none()
+        ),
         (0, true),
         "a third is on its way"
     );
@@ -117,34 +154,59 @@ fn a_stalled_subscription_gives_all_back_before_it_asks_again() {
     let sent = update(&mut state, place).unwrap();
     assert_eq!(
         (sent.send_limit, &sent.settlements),
-        (3 + u64::from(DELIVERY_WINDOW), &vec![(range(12..13), Outcome::Release)])
+        (
+            3 + u64::from(DELIVERY_WINDOW),
+            &vec![(range(12..13), Outcome::Release)]
+        )
     );
 }
 
 #[test]
 fn a_stopped_subscription_stays_until_its_output_is_sent_or_cut() {
     let (mut state, place) = subscribed(FlowControl::Prefetch(0));
-    state.subscription(place.subscription).unwrap().options.no_ack = true;
+    state
+        .subscription(place.subscription)
+        .unwrap()
+        .options
+        .no_ack = true;
     arrive(&mut state, place, 10..14);
     for end in [100, 200, 300] {
         assert_eq!(handed_out(&mut state, 1), 1);
         state.mark_delivery_written(|| end);
     }
     state.stop_subscription(place.subscription);
-    state.settle_sent_deliveries(listeners::SendProgress { end: 199, is_aborted: false });
+    state.settle_sent_deliveries(listeners::SendProgress {
+        end: 199,
+        is_aborted: false,
+    });
     let sent = update(&mut state, place).unwrap();
     assert_eq!(
         (sent.is_leaving, &sent.settlements),
-        (false, &vec![(range(13..14), Outcome::Release), (range(10..11), Outcome::Accept)])
+        (
+            false,
+            &vec![
+                (range(13..14), Outcome::Release),
+                (range(10..11), Outcome::Accept)
+            ]
+        )
     );
     state.on_update_confirmed(place, 4, 0);
     assert!(state.is_flushed(), "a cancel does not wait for the socket");
 
-    state.settle_sent_deliveries(listeners::SendProgress { end: 200, is_aborted: true });
+    state.settle_sent_deliveries(listeners::SendProgress {
+        end: 200,
+        is_aborted: true,
+    });
     let sent = update(&mut state, place).unwrap();
     assert_eq!(
         (sent.is_leaving, &sent.settlements),
-        (true, &vec![(range(11..12), Outcome::Accept), (range(12..13), Outcome::Release)])
+        (
+            true,
+            &vec![
+                (range(11..12), Outcome::Accept),
+                (range(12..13), Outcome::Release)
+            ]
+        )
     );
 }
 
@@ -167,20 +229,33 @@ fn an_acknowledgement_that_no_dispatcher_takes_is_reported() {
 
         state.on_dispatcher_lost(place, kind.error("planted"));
         state.remove(place.subscription);
-        assert_eq!(state.has_disconnected_delivery(&(0..=1), None), is_lost && !settles_first);
+        assert_eq!(
+            state.has_disconnected_delivery(&(0..=1), None),
+            is_lost && !settles_first
+        );
 
         state.settle(1..=1, outcome, None);
-        assert_eq!(state.require_no_lost_settlements(0).is_err(), is_lost, "{kind:?}, {outcome:?}");
+        assert_eq!(
+            state.require_no_lost_settlements(0).is_err(),
+            is_lost,
+            "{kind:?}, {outcome:?}"
+        );
     }
 }
 
 #[test]
 fn consumers_that_hold_many_messages_share_their_entries() {
     let (mut state, one) = subscribed(FlowControl::Prefetch(0));
-    let mut subscription =
-        SubscriptionState::new(None, SubscriptionOptions::default(), FlowControl::Prefetch(0));
+    let mut subscription = SubscriptionState::new(
+        None,
+        SubscriptionOptions::default(),
+        FlowControl::Prefetch(0),
+    );
     subscription.partitions.push(PartitionState::default());
-    let other = SubscribedPartition { subscription: state.add(subscription), partition: 0 };
+    let other = SubscribedPartition {
+        subscription: state.add(subscription),
+        partition: 0,
+    };
     state.on_attached(other);
     assert!(state.attach_result(other.subscription).is_some());
     arrive(&mut state, one, 0..50_000);
@@ -190,10 +265,16 @@ fn consumers_that_hold_many_messages_share_their_entries() {
 }
 
 fn another_consumer(state: &mut ChannelState) -> SubscribedPartition {
-    let mut subscription =
-        SubscriptionState::new(None, SubscriptionOptions::default(), FlowControl::Prefetch(0));
+    let mut subscription = SubscriptionState::new(
+        None,
+        SubscriptionOptions::default(),
+        FlowControl::Prefetch(0),
+    );
     subscription.partitions.push(PartitionState::default());
-    let place = SubscribedPartition { subscription: state.add(subscription), partition: 0 };
+    let place = SubscribedPartition {
+        subscription: state.add(subscription),
+        partition: 0,
+    };
     state.on_attached(place);
     assert!(state.attach_result(place.subscription).is_some());
     place
@@ -219,7 +300,9 @@ fn a_full_shared_prefetch_asks_for_no_message() {
     state.settle(1..=1, Outcome::Accept, None);
     assert_eq!(handed_out(&mut state, 9), 0);
     assert!(
-        state.subscription(other.subscription).unwrap().partitions[0].task_waker.is_none(),
+        state.subscription(other.subscription).unwrap().partitions[0]
+            .task_waker
+            .is_none(),
         "the partition was not woken"
     );
     assert_eq!(update(&mut state, other).unwrap().send_limit, 1);
@@ -248,7 +331,11 @@ fn full_beside_no_ack_consumer() -> (ChannelState, SubscribedPartition) {
     assert_eq!(handed_out(&mut state, 9), 1);
 
     let no_ack = another_consumer(&mut state);
-    state.subscription(no_ack.subscription).unwrap().options.no_ack = true;
+    state
+        .subscription(no_ack.subscription)
+        .unwrap()
+        .options
+        .no_ack = true;
     arrive(&mut state, no_ack, 10..20);
     (state, no_ack)
 }
@@ -258,12 +345,19 @@ fn a_busy_no_ack_consumer_does_not_keep_the_others_closed() {
     let (mut state, _) = full_beside_no_ack_consumer();
     let other = another_consumer(&mut state);
     let context = Context::from_waker(Waker::noop());
-    let _ = state.subscription(other.subscription).unwrap().register_waker::<()>(0, &context);
+    let _ = state
+        .subscription(other.subscription)
+        .unwrap()
+        .register_waker::<()>(0, &context);
 
     state.settle(1..=1, Outcome::Accept, None);
     assert_eq!(handed_out(&mut state, 1), 1);
 
-    assert!(state.subscription(other.subscription).unwrap().partitions[0].task_waker.is_none());
+    assert!(
+        state.subscription(other.subscription).unwrap().partitions[0]
+            .task_waker
+            .is_none()
+    );
 }
 
 #[test]
@@ -281,12 +375,17 @@ fn a_parked_no_ack_consumer_resumes_although_the_shared_prefetch_is_full() {
 
 /// Answers the updates of a subscription as the dispatcher of an endless queue does. Returns how many messages have come back.
 fn dispatch(state: &mut ChannelState, place: SubscribedPartition, sent: &mut u64) -> i64 {
-    let Some(update) = update(state, place) else { return 0 };
+    let Some(update) = update(state, place) else {
+        return 0;
+    };
     let first = *sent;
     *sent = update.send_limit.max(first);
     state.on_update_confirmed(place, *sent, 0);
     arrive(state, place, first.cast_signed()..sent.cast_signed());
-    let released = update.settlements.iter().filter(|(_, outcome)| *outcome == Outcome::Release);
+    let released = update
+        .settlements
+        .iter()
+        .filter(|(_, outcome)| *outcome == Outcome::Release);
     released.map(|(range, _)| range.len()).sum()
 }
 
@@ -324,11 +423,18 @@ fn a_near_queue_leaves_a_far_one_its_turns_of_the_shared_prefetch() {
             dispatch(&mut state, far, &mut sent[1]);
             handed_out(&mut state, 9);
         }
-        assert_eq!(state.unsettled.len(), 1, "the prefetch is neither exceeded nor left unused");
+        assert_eq!(
+            state.unsettled.len(),
+            1,
+            "the prefetch is neither exceeded nor left unused"
+        );
         from_far += state.unsettled_tags(far.subscription).len();
         state.settle(0..=u64::MAX, Outcome::Accept, None);
         handed_out(&mut state, 9);
     }
 
-    assert!((10..=30).contains(&from_far), "the far queue has delivered {from_far} of 40");
+    assert!(
+        (10..=30).contains(&from_far),
+        "the far queue has delivered {from_far} of 40"
+    );
 }

@@ -69,7 +69,9 @@ impl UnsettledDeliveries {
 
     /// The entries with their tags.
     pub(super) fn iter(&self) -> impl Iterator<Item = (RangeInclusive<u64>, &DeliveryRun)> {
-        self.entries.iter().map(|(last_tag, run)| (run.tags(*last_tag), run))
+        self.entries
+            .iter()
+            .map(|(last_tag, run)| (run.tags(*last_tag), run))
     }
 
     /// The entry that has a tag.
@@ -107,8 +109,10 @@ impl UnsettledDeliveries {
             self.split_before(next);
         }
 
-        let removed =
-            self.entries.extract_if(tags, move |_, run| is_selected(run)).map(|(_, run)| run);
+        let removed = self
+            .entries
+            .extract_if(tags, move |_, run| is_selected(run))
+            .map(|(_, run)| run);
         removed.inspect(|run| {
             self.len -= run.len() as usize;
             if run.is_basic_get {
@@ -119,7 +123,9 @@ impl UnsettledDeliveries {
 
     /// Splits the entry that contains `tag`, so that an entry begins with that tag.
     fn split_before(&mut self, tag: u64) {
-        let Some((&last_tag, run)) = self.entries.range_mut(tag..).next() else { return };
+        let Some((&last_tag, run)) = self.entries.range_mut(tag..).next() else {
+            return;
+        };
         if *run.tags(last_tag).start() < tag {
             let rest = run.split_off(last_tag, tag);
             let before = std::mem::replace(run, rest);
@@ -135,7 +141,11 @@ mod tests {
     fn holding(offsets: impl IntoIterator<Item = i64>) -> UnsettledDeliveries {
         let mut unsettled = UnsettledDeliveries::default();
         for (tag, offset) in (1..).zip(offsets) {
-            let range = DeliveredRange { offsets: offset..offset + 1, priority_level: 0, epoch: 0 };
+            let range = DeliveredRange {
+                offsets: offset..offset + 1,
+                priority_level: 0,
+                epoch: 0,
+            };
             unsettled.push(
                 tag,
                 DeliveryRun {
@@ -163,10 +173,13 @@ mod tests {
         for (first, last) in (0..9).flat_map(|first| (first..9).map(move |last| (first, last))) {
             let mut unsettled = holding(offsets);
             let taken = Vec::from_iter(
-                unsettled.extract(first..=last, |_| true).flat_map(|deliveries| each(&deliveries)),
+                unsettled
+                    .extract(first..=last, |_| true)
+                    .flat_map(|deliveries| each(&deliveries)),
             );
-            let (inside, outside): (Vec<_>, Vec<_>) =
-                (1..).zip(offsets).partition(|entry| (first..=last).contains(&entry.0));
+            let (inside, outside): (Vec<_>, Vec<_>) = (1..)
+                .zip(offsets)
+                .partition(|entry| (first..=last).contains(&entry.0));
             assert_eq!(
                 taken,
                 Vec::from_iter(inside.iter().map(|entry| entry.1)),
@@ -174,9 +187,15 @@ mod tests {
             );
 
             let left = Vec::from_iter(
-                unsettled.iter().flat_map(|(tags, deliveries)| tags.zip(each(deliveries))),
+                unsettled
+                    .iter()
+                    .flat_map(|(tags, deliveries)| tags.zip(each(deliveries))),
             );
-            assert_eq!((&left, unsettled.len()), (&outside, outside.len()), "{first}..={last}");
+            assert_eq!(
+                (&left, unsettled.len()),
+                (&outside, outside.len()),
+                "{first}..={last}"
+            );
             assert!(
                 (0..9)
                     .all(|tag| unsettled.get(tag).is_some()
